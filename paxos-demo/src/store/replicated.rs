@@ -12,6 +12,7 @@ use imbl::OrdMap;
 use zerocopy::byteorder::little_endian::{U32, U64};
 use zerocopy::{FromBytes, FromZeros, Immutable, IntoBytes, KnownLayout, Unaligned};
 
+use super::pairs::PAIR_OVERHEAD_BYTES;
 use super::watches::Watches;
 use super::{Command, KEPT_RESULT_BYTES_MAX, KvStore};
 
@@ -38,8 +39,11 @@ impl StateMachine for KvStore {
 
     fn image(&self) -> Image {
         let (spaces, watches) = (self.snapshot(), self.watches.clone());
-        let (count, bytes) = (spaces.iter().map(OrdMap::len).sum::<usize>() as u64, self.bytes() as usize);
+        let count = spaces.iter().map(OrdMap::len).sum::<usize>() as u64;
         let was_watched = !watches.is_empty();
+        // To the byte, or it is written once more to find that out.
+        let bytes = (self.bytes() - count * (PAIR_OVERHEAD_BYTES - size_of::<PairHeader>() as u64)) as usize
+            + if was_watched { size_of_val(&count) + watches.image_bytes() } else { 0 };
         let image = Image::new(was_watched.into(), move |out| {
             if was_watched {
                 out.write_all(&count.to_le_bytes())?;

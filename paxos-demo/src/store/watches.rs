@@ -105,6 +105,11 @@ impl Watches {
         self.turn == 0
     }
 
+    /// Length of its part of an image.
+    pub fn image_bytes(&self) -> usize {
+        size_of::<u64>() * (3 + 2 * (self.recent.len() + self.older.len()))
+    }
+
     /// Writes its part of an image.
     pub fn write(&self, out: &mut dyn Write) -> io::Result<()> {
         out.write_all(&self.turn.to_le_bytes())?;

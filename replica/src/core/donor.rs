@@ -201,6 +201,14 @@ impl<M: StateMachine> Replica<M> {
         self.outbox.message(from, COPY_HEADER_BYTES, |out| wait.encode(out));
     }
 
+    /// Members that were given a snapshot lately, and the op that they are known to get to by it.
+    pub(crate) fn fetchers(&self) -> impl Iterator<Item = (ReplicaId, OpNumber)> {
+        self.donor.gifts.iter().filter_map(|gift| match gift.to {
+            Reader::Member(member) => Some((member, gift.holds)),
+            Reader::Client(_) => None,
+        })
+    }
+
     /// A leader whose quorum depends on one that misses much does not step down while that one gets it.
     fn note_help(&mut self, member: ReplicaId) {
         if self.votes(member)
@@ -240,7 +248,7 @@ impl<M: StateMachine> Replica<M> {
 
     pub(super) fn donor_tick(&mut self) {
         let now = self.now;
-        self.donor.gifts.retain(|gift| now < gift.used_at + SNAPSHOT_KEPT_NS);
+        self.donor.gifts.retain(|gift| now < gift.kept_until());
         self.give();
     }
 }

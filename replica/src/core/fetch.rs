@@ -11,7 +11,7 @@ use crate::core::log::LogEntry;
 use crate::core::plant::Plant;
 use crate::machine::StateMachine;
 use crate::wire::peer::{PeerMessage, ViewStart};
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use electrode::types::{OpNumber, ReplicaId, View};
 use std::collections::BTreeMap;
 
@@ -20,6 +20,9 @@ const EARLY_MAX: usize = 1024;
 
 /// Bytes of a snapshot asked for at once.
 pub(super) const SNAPSHOT_WINDOW_BYTES: u64 = 32 * 1024;
+
+/// Room that is made for a snapshot on its donor's word.
+const RESERVED_BYTES_MAX: u64 = 64 << 30;
 
 /// What a transfer brought.
 #[derive(Debug)]
@@ -59,6 +62,17 @@ impl Fetch {
             asked_upto: OpNumber(0),
             ask_at: NEVER,
             retry_ns: 0,
+        }
+    }
+
+    /// Goes on where an earlier one stopped, if that was of the same log: a leader's only grows within its view.
+    pub fn after(self, earlier: Option<Self>) -> Self {
+        let source = |fetch: &Self| (fetch.donor, fetch.view, fetch.keep());
+        match earlier {
+            Some(earlier) if source(&earlier) == source(&self) => {
+                Self { upto: self.upto, retry_ns: 0, ..earlier }
+            }
+            _ => self,
         }
     }
 
@@ -196,7 +210,7 @@ pub(super) enum Progress {
 pub(super) struct SnapshotFetch {
     /// Which one, once the first chunk has told.
     op: OpNumber,
-    bytes: BytesMut,
+    bytes: Vec<u8>,
     /// All of it; 0 while that is not known.
     total_bytes: u64,
     asked_upto: u64,
@@ -230,10 +244,14 @@ impl SnapshotFetch {
         if chunk.offset != self.bytes.len() as u64 || chunk.bytes.is_empty() {
             return Progress::None;
         }
+        if self.bytes.is_empty() {
+            // Growing would copy all of it, for longer than anybody waits. Pages are taken as they are written.
+            let _ = self.bytes.try_reserve_exact(chunk.total_bytes.min(RESERVED_BYTES_MAX) as usize);
+        }
         self.bytes.extend_from_slice(&chunk.bytes);
         let have = self.bytes.len() as u64;
         if have >= chunk.total_bytes {
-            Progress::Complete(std::mem::take(&mut self.bytes).freeze())
+            Progress::Complete(std::mem::take(&mut self.bytes).into())
         } else if have >= self.asked_upto {
             Progress::AskNext
         } else {

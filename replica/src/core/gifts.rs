@@ -9,6 +9,8 @@ use std::ops::Range;
 
 /// A snapshot that its reader did not ask for during this time is dropped.
 pub(super) const SNAPSHOT_KEPT_NS: u64 = 10_000_000_000;
+/// What a slow member takes to take over a MiB of state.
+const RESTORE_MIB_NS: u64 = 50_000_000;
 /// Who gets nothing for so long, because nothing is written, is told to wait.
 const SILENCE_NS: u64 = 50_000_000;
 
@@ -65,7 +67,7 @@ impl Donor {
     pub(super) fn deadline(&self) -> u64 {
         let deadline = |gift: &Gift| {
             let next_at = if gift.owed.is_empty() { NEVER } else { gift.next_at };
-            next_at.min(gift.used_at + SNAPSHOT_KEPT_NS)
+            next_at.min(gift.kept_until())
         };
         self.gifts.iter().map(deadline).min().unwrap_or(NEVER)
     }
@@ -90,6 +92,13 @@ impl Donor {
 }
 
 impl Gift {
+    /// A member is silent while it takes a state over, and needs the log behind it then.
+    pub(super) fn kept_until(&self) -> u64 {
+        let is_taken_over = !self.to.is_client() && self.is_written() && self.holds == self.op;
+        let bytes = self.bytes.as_ref().filter(|_| is_taken_over).map_or(0, SnapshotStream::total_bytes);
+        self.used_at + SNAPSHOT_KEPT_NS + (bytes >> 20) * RESTORE_MIB_NS
+    }
+
     pub(super) fn is_written(&self) -> bool {
         self.bytes.as_ref().is_some_and(SnapshotStream::is_written)
     }

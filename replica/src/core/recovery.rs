@@ -25,6 +25,8 @@ pub(super) struct Recovery {
     /// Where this replica will go on, once everything is there.
     pub(super) goal: Option<(View, ViewStart)>,
     pub(super) fetch: Option<Fetch>,
+    /// Of an attempt that was given up: a pause of either side does not cost all that has come.
+    earlier: Option<Box<Fetch>>,
     tell_at: u64,
     tell_interval_ns: u64,
     give_up_at: u64,
@@ -40,6 +42,7 @@ impl Recovery {
             lost_since: NEVER,
             goal: None,
             fetch: None,
+            earlier: None,
             tell_at: now.max(config.recover_at_ns),
             tell_interval_ns: config.resend_ns,
             give_up_at: NEVER,
@@ -65,7 +68,8 @@ impl Recovery {
     fn start(&mut self, config: &ReplicaConfig) {
         self.nonce += 1;
         self.answers = vec![None; config.everybody()];
-        (self.goal, self.fetch, self.give_up_at) = (None, None, NEVER);
+        self.earlier = self.fetch.take().map(Box::new).or(self.earlier.take());
+        (self.goal, self.give_up_at) = (None, NEVER);
     }
 
     pub(super) fn deadline(&self) -> u64 {
@@ -153,7 +157,8 @@ impl<M: StateMachine> Replica<M> {
         recovery.goal = Some((view, start));
         recovery.give_up_at = self.now + self.config.view_change_timeout_ns;
         let leader = leader_of(view, self.config.members);
-        let mut fetch = Fetch::new(leader, view, self.commit, start.last_op);
+        let mut fetch = Fetch::new(leader, view, self.commit, start.last_op)
+            .after(recovery.earlier.take().map(|fetch| *fetch));
         if !fetch.is_done() {
             fetch.ask(self.now, &self.config, &mut self.outbox);
         }

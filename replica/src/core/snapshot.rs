@@ -37,6 +37,9 @@ use thiserror::Error;
 use zerocopy::byteorder::little_endian::{U16, U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
+/// After each part that nobody waits for. Whatever its priority, a thread that never sleeps keeps its CPU for milliseconds at a time.
+const PAUSE: std::time::Duration = std::time::Duration::from_micros(20);
+
 const MAGIC: [u8; 8] = *b"elecsnap";
 /// The image's length is in the header.
 const MEASURED: u32 = 3;
@@ -214,7 +217,10 @@ impl Snapshot {
     /// there will be: for that the image is written down twice, and once more if it is not as long as it said. It ends early, and without
     /// an error, if that is dropped.
     pub fn write(&self, begin: impl FnOnce(SnapshotStream)) -> io::Result<()> {
-        let measured = self.measure(|| Ok(()))?;
+        let measured = self.measure(|| {
+            std::thread::sleep(PAUSE);
+            Ok(())
+        })?;
         let (parts, stream) = SnapshotStream::new(measured.total_bytes);
         begin(stream);
         let mut is_read = true;

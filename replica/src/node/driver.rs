@@ -78,6 +78,8 @@ pub struct Driver<M> {
     plants: Plants,
     /// Everybody else.
     peers: ReplicaSet,
+    /// When the next Prepare is for all of them, however far behind.
+    to_all_at: u64,
     log_slots: u64,
     /// L5: a quarter of the resend time.
     scan_interval: Duration,
@@ -126,6 +128,7 @@ impl<M: StateMachine> Driver<M> {
             scan_interval: Duration::from_nanos(config.resend_ns / 4),
             replica,
             quiet: 0,
+            to_all_at: 0,
             broadcast: Vec::new(),
             storage,
             saving: Saving::default(),

@@ -96,6 +96,21 @@ fn a_snapshot_that_is_being_fetched_is_not_replaced() {
     assert_eq!(offered(&mut replica).map(|(op, _)| op), Some(2));
 }
 
+/// Otherwise the log behind it would be gone by then, and the member fetch the state again and again.
+#[test]
+fn a_member_has_time_to_take_a_large_state_over() {
+    let mut replica = leading(3);
+    ask(&mut replica, 0, 1, 1, &set("v"));
+    drain(&mut replica);
+    replica.on_quorum(0, op(1));
+    replica.on_peer_message(0, id(1), life(1), PeerMessage::GetSnapshot { op: op(0), offset: 0 });
+    replica.on_snapshot(0, op(1), vec![0; 200 << 20].into());
+    for (ms, kept) in [(19_999, Some(op(1))), (20_000, None)] {
+        replica.on_tick(ms * MS);
+        assert_eq!(replica.donor.keeps_after(), kept);
+    }
+}
+
 /// Not with every question: each attempt copies the state.
 #[test]
 fn a_snapshot_that_fails_is_tried_again_later() {

@@ -122,6 +122,32 @@ fn an_attempt_that_stalls_is_begun_anew_with_another_nonce() {
     assert!(drain(&mut replica).contains(&Action::Send { to: id(1), message: asked }));
 }
 
+/// A large state takes many times as long as the pause that ends an attempt.
+#[test]
+fn the_next_attempt_keeps_what_came_of_the_same_view() {
+    let anew = PeerMessage::GetState { view: View(3), after: op(0), upto: op(9) };
+    for (view, message) in [(0, PeerMessage::GetSnapshot { op: op(5), offset: 4 }), (3, anew)] {
+        let mut replica = recovering(3, 0);
+        answer(&mut replica, 1, nonce(1), 0, None);
+        answer(&mut replica, 0, nonce(1), 0, start(5, 5));
+        replica.on_peer_message(0, id(0), life(0), PeerMessage::StateGone { view: View(0), oldest: op(6) });
+        let chunk = PeerMessage::SnapshotChunk {
+            view: View(0),
+            op: op(5),
+            total_bytes: 1000,
+            offset: 0,
+            bytes: "some".into(),
+        };
+        replica.on_peer_message(0, id(0), life(0), chunk);
+        replica.on_tick(replica.config().view_change_timeout_ns);
+        answer(&mut replica, 1, nonce(2), view, None);
+        assert_eq!(
+            answer(&mut replica, 0, nonce(2), view, start(9, 9)),
+            [Action::Send { to: id(0), message }]
+        );
+    }
+}
+
 #[test]
 fn when_too_many_have_lost_their_memory_that_is_said() {
     let mut replica = recovering(3, 0);
