@@ -96,3 +96,27 @@ fn every_story_is_spoiled_by_its_bug() {
     }
     fail_if_any(&wrong);
 }
+
+/// Every way in which links between five members can be cut: stars, chains, a leader that loses all but one.
+#[test]
+fn whoever_reaches_a_quorum_serves() {
+    let links: Vec<_> = (0..5).flat_map(|a| (0..a).map(move |b| [a, b])).collect();
+    let mut wrong = Vec::new();
+    for set in 0..1_u64 << links.len() {
+        let cut: Vec<_> =
+            links.iter().enumerate().filter(|(at, _)| set >> at & 1 == 1).map(|(_, link)| link).collect();
+        let reaches_two = |member| cut.iter().filter(|link| link.contains(&member)).count() <= 2;
+        let fate = if (0..5).any(reaches_two) { "answered" } else { "open" };
+        let drops: String = cut.iter().map(|[a, b]| format!("drop {a} -> {b}\ndrop {b} -> {a}\n")).collect();
+        // Twice, for it has to last.
+        let asks = ["b", "c"].map(|name| {
+            let others: String = (1..5).map(|member| format!("retry {member} {name}\n")).collect();
+            format!("propose 0 {name}\n{others}tick 70\nexpect {name} {fate}\n")
+        });
+        let text =
+            format!("plant: P1\nreplicas 5\npropose 0 a\ntick 20\n{drops}tick 1000\n{}", asks.concat());
+        let told = Story::parse(&text).unwrap().tell(set, Plants::NONE);
+        wrong.extend(told.spoiled.map(|spoiled| format!("without {cut:?}: {spoiled}")));
+    }
+    assert!(wrong.is_empty(), "{} of them:\n{}", wrong.len(), wrong.join("\n"));
+}
