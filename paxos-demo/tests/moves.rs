@@ -160,3 +160,23 @@ fn hosts_that_are_named_are_waited_for_and_followed() {
     assert!(run("get", &["client", "get", "key"]).0.wait().unwrap().success(), "two of three are known");
     drop(first);
 }
+
+#[test]
+fn the_log_level_changes_while_it_runs() {
+    let cluster = start(common::loopback(1));
+    let file = cluster.config_path();
+    let text = std::fs::read_to_string(&file).unwrap();
+    let log = || std::fs::read_to_string(file.with_file_name("replica-0.log")).unwrap();
+    let read_again = |lines: &str| {
+        std::fs::write(&file, format!("{lines}\n{text}")).unwrap();
+        signal(cluster.pid(0).unwrap(), libc::SIGHUP);
+    };
+    read_again("log_level = 'warn'\nstate_bytes_max = 5000000");
+    let bound = || cluster.statuses(common::PATIENCE).unwrap().remove(0)?.replica.state_bytes_max;
+    wait_for("the other bound", || bound().filter(|bytes| *bytes == 5_000_000));
+    read_again("log_level = 'loud'");
+    wait_for("a warning", || log().contains("unknown variant `loud`").then_some(()));
+    assert!(!log().contains("was read again"), "{}", log());
+    read_again("");
+    wait_for("news", || log().contains("was read again: log_level = \"info\"").then_some(()));
+}

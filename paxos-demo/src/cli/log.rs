@@ -3,8 +3,10 @@
 use std::fmt::Display;
 use std::io::{self, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use clap::ValueEnum;
+use electrode_replica::node::config::LogLevel;
 use tracing::Level;
 use tracing_subscriber::fmt::writer::MakeWriterExt;
 
@@ -21,12 +23,27 @@ pub enum LogFormat {
 /// From now on this process writes its events down. Whoever reads them may be gone, or have stopped reading: nobody waits for him.
 pub(super) fn begin(format: LogFormat) {
     let [out, err] = [libc::STDOUT_FILENO, libc::STDERR_FILENO].map(|fd| move || Stream { fd, format });
-    let streams = err.with_max_level(Level::WARN).or_else(out);
+    let streams =
+        err.with_max_level(Level::WARN).or_else(out).with_filter(|event| *event.level() <= *level());
     let lines = tracing_subscriber::fmt().with_writer(streams).with_target(false).log_internal_errors(false);
     // Another one is there already where a test runs several replicas.
     let _ = match format {
         LogFormat::Text => lines.with_ansi(false).try_init(),
         LogFormat::Json => lines.json().flatten_event(true).try_init(),
+    };
+}
+
+fn level() -> MutexGuard<'static, Level> {
+    static LEVEL: Mutex<Level> = Mutex::new(Level::INFO);
+    LEVEL.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// From now on lesser events are not written.
+pub(super) fn set_level(least: LogLevel) {
+    *level() = match least {
+        LogLevel::Error => Level::ERROR,
+        LogLevel::Warn => Level::WARN,
+        LogLevel::Info => Level::INFO,
     };
 }
 

@@ -140,6 +140,28 @@ pub struct ClusterConfig {
     pub client_key_file: Option<PathBuf>,
     /// No member serves clients of other hosts by a protocol of theirs (Redis) unless they say a password.
     pub protected: bool,
+    /// Which events a member writes down, where its program leaves that to this file.
+    pub log_level: LogLevel,
+}
+
+/// The least that an event has to be.
+#[derive(Copy, Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum LogLevel {
+    /// What ends a member, or a part of it.
+    Error,
+    /// What somebody should look after.
+    Warn,
+    /// Whatever happens.
+    #[default]
+    Info,
+}
+
+impl LogLevel {
+    /// As cluster.toml says it.
+    pub(super) fn line(self) -> String {
+        format!("log_level = \"{self:?}\"").to_lowercase()
+    }
 }
 
 /// Why a configuration was refused.
@@ -248,6 +270,7 @@ impl ClusterConfig {
             key_file: None,
             client_key_file: None,
             protected: false,
+            log_level: LogLevel::Info,
         }
     }
 

@@ -1,4 +1,4 @@
-//! A member reads its cluster.toml again, without a pause: addresses of others, timeouts, batching, memory.
+//! A member reads its cluster.toml again, without a pause: addresses of others, timeouts, batching, memory, log level.
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};
@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use electrode::Endpoint;
 use electrode::types::ReplicaId;
 
-use super::config::{Batching, ClusterConfig, ConfigError, Durability, Timeouts};
+use super::config::{Batching, ClusterConfig, ConfigError, Durability, LogLevel, Timeouts};
 use super::group::Group;
 use super::names::Names;
 use crate::client::session;
@@ -23,6 +23,7 @@ pub struct SettingsSource {
     /// Of the file, whatever the command line said.
     durability: Option<Durability>,
     clients: Option<session::Group>,
+    set_log_level: fn(LogLevel),
     names: Names,
     /// The file names a host that is being looked up.
     waits: bool,
@@ -52,7 +53,7 @@ impl SettingsSource {
     pub fn new(path: PathBuf, asked: Arc<AtomicBool>, current: Group) -> Self {
         let durability = Group::load(&path).ok().map(|file| file.durability);
         let names = Names::new(&current);
-        Self { path, asked, current, durability, clients: None, names, waits: false }
+        Self { path, asked, current, durability, clients: None, set_log_level: drop, names, waits: false }
     }
 
     /// The same, read again on SIGHUP, which no longer ends the process.
@@ -67,6 +68,13 @@ impl SettingsSource {
     #[must_use]
     pub fn with_clients(self, clients: session::Group) -> Self {
         Self { clients: Some(clients), ..self }
+    }
+
+    /// Has `set` called with the file's log level, now and whenever that changes.
+    #[must_use]
+    pub fn with_log(self, set: fn(LogLevel)) -> Self {
+        set(self.current.log_level);
+        Self { set_log_level: set, ..self }
     }
 
     /// Has the hosts followed that the file names.
@@ -132,6 +140,10 @@ impl SettingsSource {
         if new.batching != self.current.batching {
             let batching = if new.batching == Batching::One { "one" } else { "auto" };
             changes.push(format!("batching = \"{batching}\""));
+        }
+        if new.log_level != self.current.log_level {
+            (self.set_log_level)(new.log_level);
+            changes.push(new.log_level.line());
         }
         match new.state_bytes_max {
             Some(bytes) if self.current.state_bytes_max != Some(bytes) => {

@@ -9,7 +9,7 @@ use toml::Spanned;
 
 use super::hosts::{self, LookUp};
 use super::{
-    Batching, ClusterConfig, ConfigError, Durability, HostNames, LOG_SLOTS_DEFAULT, LOG_SLOTS_MAX,
+    Batching, ClusterConfig, ConfigError, Durability, HostNames, LOG_SLOTS_DEFAULT, LOG_SLOTS_MAX, LogLevel,
     OffloadChoice, PAYLOAD_BYTES_MAX_DEFAULT, PAYLOAD_BYTES_MAX_IPV6, PAYLOAD_BYTES_MIN,
     QUORUM_WINDOW_DEFAULT, STATE_BYTES_MIN, Timeouts, line_of,
 };
@@ -32,6 +32,8 @@ struct Raw {
     client_key_file: Option<Spanned<String>>,
     #[serde(default)]
     protected: bool,
+    #[serde(default)]
+    log_level: LogLevel,
     state_bytes_max: Option<Spanned<u64>>,
     #[serde(default)]
     offloads: OffloadChoice,
@@ -158,6 +160,7 @@ fn validate(text: &str, raw: Raw, look_up: &mut LookUp<'_>) -> Result<ClusterCon
         key_file: raw.key_file.map(|key_file| key_file.into_inner().into()),
         client_key_file: raw.client_key_file.map(|key_file| key_file.into_inner().into()),
         protected: raw.protected,
+        log_level: raw.log_level,
     })
 }
 
@@ -395,6 +398,8 @@ pub(super) fn write(config: &ClusterConfig) -> String {
     let read_leases = if config.read_leases { "" } else { "read_leases = false\n" };
     let kernel_reads = if config.kernel_reads { "" } else { "kernel_reads = false\n" };
     let protected = if config.protected { "protected = true\n" } else { "" };
+    let log_level =
+        if config.log_level == LogLevel::Info { String::new() } else { config.log_level.line() + "\n" };
     let mut text = format!(
         "# One consensus group. Members refuse packets from a member whose group, durability, log_slots,\n\
          # payload_bytes_max or replicas differ, or of which only one has a key_file.\n\
@@ -404,7 +409,7 @@ pub(super) fn write(config: &ClusterConfig) -> String {
          log_slots = {} # power of two\n\
          payload_bytes_max = {}\n\
          quorum_window = {} # power of two\n\
-         {read_leases}{kernel_reads}{key_file}{protected}\
+         {read_leases}{kernel_reads}{key_file}{protected}{log_level}\
          \n\
          [offloads]\n\
          broadcast = {broadcast}\n\
