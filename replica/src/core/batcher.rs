@@ -111,8 +111,12 @@ impl Batcher {
         if parts == 1 {
             return self.push(BatchEntry::whole(client, request, command));
         }
+        // The first part fills the batch that is open, unless that takes an op more.
+        let room = self.payload_bytes_max.saturating_sub(self.open.len() + ENTRY_HEADER_BYTES);
+        let fills = self.open_ops > 0 && room + (parts - 1) * self.part_bytes() >= command.len();
+        let (first, rest) = command.split_at(if fills { room } else { self.part_bytes() });
         let parts = u16::try_from(parts).expect("the leader bounds commands");
-        for (part, command) in (0..parts).zip(command.chunks(self.part_bytes())) {
+        for (part, command) in (0..parts).zip(std::iter::once(first).chain(rest.chunks(self.part_bytes()))) {
             self.push(BatchEntry { client, request, command, part, parts });
         }
     }
@@ -186,6 +190,14 @@ mod tests {
 
     fn push(batcher: &mut Batcher, request: u64, command_bytes: usize) {
         batcher.push(BatchEntry::whole(1, request, &vec![7; command_bytes]));
+    }
+
+    #[test]
+    fn commands_a_little_longer_than_a_batch_take_a_little_more_than_one() {
+        let mut batcher = Batcher::new(Batching::Auto, 1000);
+        (1..=5).for_each(|client| batcher.push_request(client, 1, &[7; 1050]));
+        assert_eq!(batcher.queued_ops(), 10);
+        assert_eq!(std::iter::from_fn(|| batcher.take(0)).count(), 6);
     }
 
     #[test]

@@ -3,6 +3,9 @@
 use super::COMMAND_BYTES_MAX;
 use crate::wire::batch::BatchEntry;
 
+/// Room that a command of a few parts does not outgrow.
+const SHORT_BYTES: usize = 4096;
+
 /// The parts so far of the one command that is not complete, if there is one.
 ///
 /// The parts of a command are consecutive in the log: its leader queues them so. A view change can cut the
@@ -29,6 +32,7 @@ impl Partial {
         if entry.part == 0 {
             self.drop_command();
             (self.client, self.request, self.parts) = (entry.client, entry.request, entry.parts);
+            self.command.reserve(SHORT_BYTES);
         }
         let continues = (entry.client, entry.request, entry.part, entry.parts)
             == (self.client, self.request, self.next, self.parts);
