@@ -103,7 +103,7 @@ impl Server {
         let thread = std::thread::Builder::new().name("resp".into()).spawn(move || {
             runtime.block_on(async {
                 if let Some(hatch) = hatch.clone() {
-                    tokio::spawn(hatch.hand_out());
+                    tokio::spawn(hatch.hand_out(tokio::task::yield_now));
                 }
                 tokio::select! {
                     result = accept(doors, address, (group, hatch), target) => {

@@ -122,21 +122,27 @@ impl Endpoint {
         }
     }
 
-    /// Sends what is queued and sleeps until there is something to poll, or the timeout is over.
-    pub fn wait(&mut self, timeout: Duration, patience: Patience) -> Result<()> {
+    /// All that [`Endpoint::wait`] does before it sleeps, for those who sleep on [`Endpoint::fd`] themselves: sends what is queued,
+    /// looks on for `look_max` at most where that pays, and [arms](Endpoint::arm) the doorbells. `false`: there is something to poll.
+    pub fn prepare_to_sleep(&mut self, look_max: Duration, patience: Patience) -> Result<bool> {
         self.flush()?;
         if self.wait.is_none() {
-            return Ok(());
+            return Ok(false);
         }
+        self.look_around();
         let quiet = (1..=QUIET_EVENTS).contains(&std::mem::take(&mut self.events_since_wait));
-        if self.look(quiet, timeout.min(self.config.busy_poll)) || !self.arm(patience) {
+        Ok(!self.look(quiet, look_max.min(self.config.busy_poll)) && self.arm(patience))
+    }
+
+    /// Sends what is queued and sleeps until there is something to poll, or the timeout is over.
+    pub fn wait(&mut self, timeout: Duration, patience: Patience) -> Result<()> {
+        if !self.prepare_to_sleep(timeout, patience)? {
             return Ok(());
         }
         let fd = self.fd().as_raw_fd();
         let result = epoll_wait(fd, timeout);
         self.stats.waits += 1;
         self.path.disarm();
-        self.look_around();
         match result {
             Err(e) if e.kind() != io::ErrorKind::Interrupted => Err(Error::io("epoll_wait")(e)),
             _ => Ok(()),

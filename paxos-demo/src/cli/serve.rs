@@ -243,8 +243,7 @@ pub fn run_replica(args: &ReplicaArgs) -> Result<(), ServeError> {
         .then(|| Server::open(doors, group, usize::from(args.id), hatch))
         .transpose()
         .map_err(|source| ServeError::Io { what: "starting the Redis front-end", source })?;
-    driver.run(&leave.stop)?;
-    Ok(driver.depart(&leave.hurry)?)
+    Ok(driver.run_shared(&leave.stop)?.depart(&leave.hurry)?)
 }
 
 /// What the command line says of the endpoint.

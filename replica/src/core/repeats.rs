@@ -21,9 +21,12 @@ pub struct Asked {
 impl Asked {
     /// Whoever is in this process has no address, and does not ask the kernel.
     pub(super) fn new(by: SocketAddr, client: u64, request: u64, command: &[u8]) -> Option<Self> {
+        if by.port() == 0 {
+            return None;
+        }
         let mut message = Vec::new();
         ClientRequest { client, request, attempt: 0, command }.encode(&mut message).ok()?;
-        (by.port() != 0).then_some(Self { by, message })
+        Some(Self { by, message })
     }
 }
 

@@ -15,6 +15,7 @@ mod reading;
 mod renewal;
 mod repeats;
 mod saving;
+mod shared;
 mod tick;
 mod votes;
 mod way;
@@ -216,6 +217,11 @@ impl<M: StateMachine> Driver<M> {
 
     /// One round of all that there is to do. How long to sleep then, and what to be woken for; `None`: not at all.
     pub fn step(&mut self) -> Result<Option<(Duration, Patience)>, DriverError> {
+        self.step_with(POLL_BUDGET)
+    }
+
+    /// The same, that takes so many datagrams at most.
+    fn step_with(&mut self, datagrams: usize) -> Result<Option<(Duration, Patience)>, DriverError> {
         if self.saving.next.is_some() {
             self.act()?;
             if self.saving.next.is_some() {
@@ -223,7 +229,7 @@ impl<M: StateMachine> Driver<M> {
                 return Ok(None);
             }
         }
-        let events = self.poll()?;
+        let events = self.poll(datagrams)?;
         self.tick();
         self.attend();
         self.grant_wishes()?;
@@ -309,7 +315,7 @@ impl<M: StateMachine> Driver<M> {
         Ok(own)
     }
 
-    fn poll(&mut self) -> Result<usize, DriverError> {
+    fn poll(&mut self, datagrams: usize) -> Result<usize, DriverError> {
         if let Some(reception) = &mut self.inbox.reception {
             reception.look_at_clock();
         }
@@ -319,7 +325,7 @@ impl<M: StateMachine> Driver<M> {
         self.look_around();
         let Self { endpoint, replica, inbox, storage, .. } = self;
         let mut taking = Taking { replica, storage: &mut **storage, inbox, now, kept: Ok(()) };
-        let polled = endpoint.elec_poll_message(POLL_BUDGET, &mut |event| taking.take(&event));
+        let polled = endpoint.elec_poll_message(datagrams, &mut |event| taking.take(&event));
         taking.kept?;
         let events = polled?;
         self.look_at_storage(now)?;

@@ -5,8 +5,8 @@
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use electrode::abi::HEADER_BYTES;
@@ -23,6 +23,8 @@ const BYTES_MAX: usize = 64 << 20;
 const MANY: usize = 64;
 /// Requests that are so few that somebody may look out for their replies.
 const FEW: usize = 2;
+/// Looks for a request before the CPU is offered to others again, which takes as long as a look.
+const LOOKS_AT_ONCE: usize = 8;
 
 fn lock<T>(held: &Mutex<T>) -> MutexGuard<'_, T> {
     held.lock().unwrap_or_else(PoisonError::into_inner)
@@ -43,6 +45,17 @@ struct Shared {
     /// How long somebody looks out for replies before he sleeps.
     look_ns: AtomicU64,
     places: Mutex<Places>,
+    turn: OnceLock<Turn>,
+    was_rung: AtomicBool,
+}
+
+/// Does the member's work on the calling thread, if it can; whether nothing is left for the member's own.
+struct Turn(Box<dyn Fn() -> bool + Send + Sync>);
+
+impl std::fmt::Debug for Turn {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Turn")
+    }
 }
 
 #[derive(Debug, Default)]
@@ -64,7 +77,18 @@ impl Hatch {
         Place { hatch: self.clone(), number, replies }
     }
 
-    /// Wakes the member, if anything was sent to it. To be done whenever its clients can only wait, and not sooner: so they share its
+    /// From now on whoever rings tries this first.
+    pub(super) fn lend(&self, turn: impl Fn() -> bool + Send + Sync + 'static) {
+        self.0.turn.get_or_init(|| Turn(Box::new(turn)));
+    }
+
+    /// Whether anybody rang since this was asked last.
+    pub(super) fn was_rung(&self) -> bool {
+        self.0.was_rung.swap(false, Ordering::Relaxed)
+    }
+
+    /// Has the member take what was sent to it: on this thread if [it may](super::driver::Driver::run_shared), else by waking it.
+    /// To be done whenever its clients can only wait, and not sooner: so they share its
     /// rounds. With tokio that is where a runtime of one thread parks. If only a few wait, this looks out for their replies for a moment,
     /// which come sooner than a sleeper wakes.
     pub fn ring(&self) {
@@ -72,8 +96,12 @@ impl Hatch {
         if sent == 0 {
             return;
         }
+        self.0.was_rung.store(true, Ordering::Relaxed);
+        if self.0.turn.get().is_some_and(|Turn(take)| take()) {
+            return;
+        }
         self.0.bell.ring();
-        let time = Duration::from_nanos(self.0.look_ns.load(Ordering::Relaxed));
+        let time = self.look_time();
         if sent <= FEW && !time.is_zero() {
             let since = Instant::now();
             while lock(&self.0.replies).is_empty() && since.elapsed() < time && !gave_way() {}
@@ -81,21 +109,45 @@ impl Hatch {
     }
 
     /// Hands replies to those whose they are, for ever. Somebody has to run it: one wakes the others for less than the member would.
-    pub async fn hand_out(self) {
+    /// `give_way` lets the runtime look at its sockets and run what is ready, as tokio's `yield_now` does.
+    pub async fn hand_out<F: Future>(self, give_way: fn() -> F) {
         let mut replies = Packets::default();
         loop {
             self.0.replied.notified().await;
             std::mem::swap(&mut *lock(&self.0.replies), &mut replies);
-            let places = lock(&self.0.places);
-            for (number, reply) in replies.iter() {
-                if let Some(Some(place)) = places.taken.get(number) {
-                    // Whoever is gone needs no reply.
-                    let _ = place.send(reply.to_vec());
+            {
+                let places = lock(&self.0.places);
+                for (number, reply) in replies.iter() {
+                    if let Some(Some(place)) = places.taken.get(number) {
+                        // Whoever is gone needs no reply.
+                        let _ = place.send(reply.to_vec());
+                    }
                 }
             }
-            drop(places);
+            let are_few = (1..=FEW).contains(&replies.count());
             replies.clear();
+            if are_few {
+                self.look_for_more(give_way).await;
+            }
         }
+    }
+
+    /// Keeps the runtime awake for the next request of a quiet dialogue: the reply has to get to its client, and that request here.
+    async fn look_for_more<F: Future>(&self, give_way: fn() -> F) {
+        give_way().await;
+        let (since, time) = (Instant::now(), 2 * self.look_time());
+        while since.elapsed() < time && !gave_way() {
+            for _ in 0..LOOKS_AT_ONCE {
+                if !lock(&self.0.requests).is_empty() || !lock(&self.0.replies).is_empty() {
+                    return self.ring();
+                }
+                give_way().await;
+            }
+        }
+    }
+
+    fn look_time(&self) -> Duration {
+        Duration::from_nanos(self.0.look_ns.load(Ordering::Relaxed))
     }
 }
 
@@ -163,6 +215,8 @@ impl Inside {
             replied: Notify::new(),
             look_ns: AtomicU64::new(0),
             places: Mutex::default(),
+            turn: OnceLock::new(),
+            was_rung: AtomicBool::new(false),
         };
         let (taken, replies) = (Packets::default(), Packets::default());
         Ok(Self { hatch: Hatch(Arc::new(shared)), listener: Listener::default(), taken, replies })
@@ -258,7 +312,7 @@ mod tests {
         assert!(!inside.lie_down());
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         let got = runtime.block_on(async {
-            let porter = tokio::spawn(hatch.hand_out());
+            let porter = tokio::spawn(hatch.hand_out(tokio::task::yield_now));
             let mut got = Vec::new();
             for place in &mut places {
                 got.push(place.receive().await);
