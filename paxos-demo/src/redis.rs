@@ -10,20 +10,25 @@
 //! | [`wire`], `inline` | bytes to arguments, replies to bytes; bounded |
 //! | [`doors`], [`certificate`] | TCP, TLS and Unix sockets |
 //! | [`connection`] | one client's bytes, requests and limits |
+//! | `catalog` | every command, and who executes it |
 //! | [`local`], `info` | what is answered without the group |
 //! | [`passwords`] | who is let in |
 //! | [`command`], `options` | what a request means to the group, errors as Redis words them |
-//! | [`databases`] | SELECT: keys as the store names them |
+//! | `databases` | SELECT: keys as the store names them |
 //! | `keys` | KEYS and RANDOMKEY |
 //! | [`pipeline`] | what was sent ahead, in few datagrams |
-//! | [`transaction`] | MULTI: what is executed together |
-//! | [`scripts`], `lua`, `float` | EVAL: scripts run here, and the group executes what they write |
+//! | `transaction` | MULTI: what is executed together |
+//! | `rehearsal`, `sandbox` | what runs here, on copies of its keys, and of which the group executes the effects |
+//! | `composed`, `float` | commands that are made of others |
+//! | [`scripts`], `lua` | EVAL |
 //! | [`remote`] | the session of one connection with the group |
 
+mod catalog;
 pub mod certificate;
 pub mod command;
+mod composed;
 pub mod connection;
-pub mod databases;
+mod databases;
 pub mod doors;
 mod float;
 mod info;
@@ -34,9 +39,11 @@ mod lua;
 mod options;
 pub mod passwords;
 pub mod pipeline;
+mod rehearsal;
 pub mod remote;
+mod sandbox;
 pub mod scripts;
-pub mod transaction;
+mod transaction;
 pub mod wire;
 
 use std::io;
@@ -98,7 +105,8 @@ impl Server {
         if let Some(hatch) = hatch.clone() {
             runtime.on_thread_park(move || hatch.ring());
         }
-        let runtime = runtime.enable_all().build()?;
+        let runtime =
+            runtime.thread_name("script").thread_stack_size(lua::STACK_BYTES).enable_all().build()?;
         let (stop, stopped) = oneshot::channel();
         let thread = std::thread::Builder::new().name("resp".into()).spawn(move || {
             runtime.block_on(async {
@@ -114,7 +122,7 @@ impl Server {
                     _ = stopped => {}
                 }
             });
-            // Connections end with the runtime; nobody waits for a script that hangs.
+            // Connections end with the runtime; nobody waits for a script.
             runtime.shutdown_background();
         })?;
         Ok(Self { address, stop: Some(stop), thread: Some(thread) })
@@ -156,6 +164,7 @@ async fn accept(
             clients_max: connections_max,
             served: AtomicU64::new(0),
             commands: AtomicU64::new(0),
+            errors: Mutex::default(),
             said: Mutex::default(),
             started: Instant::now(),
             replica: target,

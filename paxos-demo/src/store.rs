@@ -41,7 +41,7 @@ pub use command::{
 pub use databases::DATABASES;
 pub use execute::{KEPT_RESULT_BYTES_MAX, READ_RESULT_BYTES_MAX, SHORT_COMMANDS_MAX, integer};
 pub use outcome::{Failure, Outcome, fitting};
-pub use pairs::{KvStore, Pair, Pairs};
+pub use pairs::{KvStore, PAIR_MEMORY_BYTES, Pair, Pairs};
 pub use scan::SCAN_KEYS_MAX;
 pub use strings::Strings;
 pub use watches::Watched;

@@ -3,6 +3,10 @@
 use electrode_replica::StateMachine;
 use paxos_demo::state_machine::KvStore;
 
+/// That of the program.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 /// Resident memory of this process.
 fn resident() -> f64 {
     let text = std::fs::read_to_string("/proc/self/status").unwrap();
@@ -13,8 +17,12 @@ fn resident() -> f64 {
 // The only test of its program: others would take memory at the same time.
 #[test]
 fn a_store_knows_what_it_takes() {
+    // Huge pages would make it grow in steps of 2 MiB.
+    rustix::thread::disable_transparent_huge_pages(true).unwrap();
     // All are kept: what one gave back would be the next one's.
-    let mut stores = Vec::new();
+    // The first one fills the pages that the allocator has taken already.
+    let mut stores = vec![KvStore::default()];
+    (0..100_000_u64).for_each(|key| stores[0].set(&key.to_le_bytes(), b"", None));
     for (pairs, value_bytes, expire) in [
         (50_000, 10, false),
         (100_000, 10, false),
@@ -39,6 +47,10 @@ fn a_store_knows_what_it_takes() {
             (0.75..1.25).contains(&ratio),
             "{pairs} pairs of {value_bytes} bytes: {said} said, {taken} taken"
         );
+        if value_bytes <= 100 && !expire {
+            let beside = taken / pairs as f64 - (12 + value_bytes) as f64;
+            assert!(beside <= 150.0, "{pairs} pairs of {value_bytes} bytes: {beside} beside each");
+        }
         stores.push(store);
     }
 }

@@ -65,7 +65,9 @@ pub(super) fn commands() -> Vec<Vec<u8>> {
     let mut watched = Watched::default();
     watched.add(&keys, 1);
     let if_unchanged = encode(&Command::IfUnchanged { watched: &watched.bytes(), commands: several });
-    encoded.extend([many, watch, if_unchanged]);
+    let set = encode(&Command::Set { key: keys[0], value: b"v" });
+    let commit = encode(&Command::Commit { watched: &watched.bytes(), commands: Strings::new(&[&set]) });
+    encoded.extend([many, watch, if_unchanged, commit, encode(&Command::Clock)]);
     encoded
 }
 

@@ -1,47 +1,10 @@
 //! What a request asks of the group, and how the group's answer is told. Errors are worded as Redis words
 //! them, since clients match on them.
 
-use super::options::{self, NOT_AN_INTEGER};
+use super::catalog::{self, How};
 use super::wire::Reply;
 use crate::store::databases::database_of;
-use crate::store::{Command, Expiry, Failure, Outcome, SetCondition, SetOptions, Strings, integer};
-
-/// Commands that need the group.
-const NAMES: [&str; 33] = [
-    "append",
-    "dbsize",
-    "decr",
-    "decrby",
-    "del",
-    "exists",
-    "expire",
-    "expireat",
-    "expiretime",
-    "flushall",
-    "flushdb",
-    "get",
-    "getrange",
-    "getset",
-    "incr",
-    "incrby",
-    "mget",
-    "mset",
-    "persist",
-    "pexpire",
-    "pexpireat",
-    "pexpiretime",
-    "psetex",
-    "pttl",
-    "scan",
-    "set",
-    "setex",
-    "setnx",
-    "strlen",
-    "touch",
-    "ttl",
-    "type",
-    "unlink",
-];
+use crate::store::{Command, CommandError, Failure, Outcome};
 
 /// How an outcome is told.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
@@ -79,7 +42,18 @@ pub enum Refusal {
     Said(String),
 }
 
+impl From<CommandError> for Refusal {
+    fn from(error: CommandError) -> Self {
+        Self::Said(format!("ERR {error}"))
+    }
+}
+
 impl Refusal {
+    /// Of a rehearsal that wants more than it `may`.
+    pub(super) fn beyond(may: std::fmt::Arguments<'_>) -> Self {
+        Self::Said(format!("ERR scripts and transactions may {may} here, at most; nothing was applied"))
+    }
+
     /// What is said, kind first.
     pub fn text(self, name: &str, arguments: &[&[u8]]) -> String {
         match self {
@@ -93,76 +67,10 @@ impl Refusal {
 
 /// The command for the group; `name` is in lower case.
 pub fn translate<'a>(name: &str, rest: &'a [&'a [u8]]) -> Result<(Command<'a>, Shape), Refusal> {
-    let plain = SetOptions::default();
-    Ok(match (name, rest) {
-        ("get", [key]) => (Command::Get { key }, Shape::Bulk),
-        ("set", [key, value]) => (Command::Set { key, value }, Shape::Ok),
-        ("set", [key, value, words @ ..]) => {
-            let options = options::set(words)?;
-            let shape = if options.return_old { Shape::Bulk } else { Shape::Ok };
-            (Command::SetWith { key, value, options }, shape)
-        }
-        ("setnx", [key, value]) => {
-            let options = SetOptions { condition: Some(SetCondition::Absent), ..plain };
-            (Command::SetWith { key, value, options }, Shape::Flag)
-        }
-        ("setex" | "psetex", [key, time, value]) => {
-            let unit_ms = if name == "setex" { 1000 } else { 1 };
-            let expiry = Expiry::In(options::positive(name, time, unit_ms)?);
-            (Command::SetWith { key, value, options: SetOptions { expiry, ..plain } }, Shape::Ok)
-        }
-        ("getset", [key, value]) => {
-            let options = SetOptions { return_old: true, ..plain };
-            (Command::SetWith { key, value, options }, Shape::Bulk)
-        }
-        ("del" | "unlink", [key]) => (Command::Del { key }, Shape::Flag),
-        ("del" | "unlink", [_, ..]) => (Command::DelMany { keys: Strings::new(rest) }, Shape::Integer),
-        ("exists" | "touch", [_, ..]) => (Command::Exists { keys: Strings::new(rest) }, Shape::Integer),
-        ("type", [_]) => (Command::Exists { keys: Strings::new(rest) }, Shape::Type),
-        ("getrange", [key, from, to]) => {
-            let [from, to] = [from, to].map(|at| integer(at).ok_or(NOT_AN_INTEGER));
-            (Command::Get { key }, Shape::Range(from?, to?))
-        }
-        ("mget", [_, ..]) => (Command::MGet { keys: Strings::new(rest) }, Shape::Array),
-        ("mset", [_, ..]) if rest.len().is_multiple_of(2) => {
-            (Command::MSet { pairs: Strings::new(rest) }, Shape::Ok)
-        }
-        ("incr", [key]) => (Command::IncrBy { key, delta: 1 }, Shape::Integer),
-        ("decr", [key]) => (Command::IncrBy { key, delta: -1 }, Shape::Integer),
-        ("incrby", [key, delta]) => {
-            let delta = integer(delta).ok_or(NOT_AN_INTEGER)?;
-            (Command::IncrBy { key, delta }, Shape::Integer)
-        }
-        ("decrby", [key, delta]) => {
-            let delta = integer(delta).ok_or(NOT_AN_INTEGER)?;
-            let delta = delta.checked_neg().ok_or(Refusal::Plain("ERR decrement would overflow"))?;
-            (Command::IncrBy { key, delta }, Shape::Integer)
-        }
-        ("append", [key, value]) => (Command::Append { key, value }, Shape::Integer),
-        ("strlen", [key]) => (Command::Strlen { key }, Shape::Integer),
-        ("expire" | "pexpire" | "expireat" | "pexpireat", [key, time, words @ ..]) => {
-            let unit_ms = if name.starts_with('p') { 1 } else { 1000 };
-            let ms = options::milliseconds(name, time, unit_ms)?;
-            let condition = options::expire(words)?;
-            (Command::Expire { key, ms, absolute: name.ends_with("at"), condition }, Shape::Integer)
-        }
-        ("persist", [key]) => (Command::Persist { key }, Shape::Integer),
-        ("ttl", [key]) => (Command::Ttl { key }, Shape::Seconds),
-        ("pttl", [key]) => (Command::Ttl { key }, Shape::Integer),
-        ("expiretime", [key]) => (Command::ExpireTime { key }, Shape::Seconds),
-        ("pexpiretime", [key]) => (Command::ExpireTime { key }, Shape::Integer),
-        ("dbsize", []) => (Command::DbSize, Shape::Integer),
-        ("scan", [cursor, words @ ..]) => (options::scan(cursor, words)?, Shape::Keys),
-        ("flushdb" | "flushall", []) => (flush(name), Shape::Ok),
-        ("flushdb" | "flushall", [word])
-            if [&b"sync"[..], b"async"].contains(&&*word.to_ascii_lowercase()) =>
-        {
-            (flush(name), Shape::Ok)
-        }
-        ("flushdb" | "flushall", _) => return Err(options::SYNTAX),
-        _ if NAMES.contains(&name) => return Err(Refusal::Arity),
-        _ => return Err(Refusal::Unknown),
-    })
+    match catalog::find(name, rest)?.how {
+        How::Store(translate) => translate(rest),
+        _ => Err(Refusal::Unknown),
+    }
 }
 
 impl Shape {
@@ -171,7 +79,7 @@ impl Shape {
         let bulk = |value: &[u8]| Reply::Bulk(value.to_vec());
         match (self, outcome) {
             (_, Outcome::Failure(failure)) => Reply::Error(failure_text(name, failure)),
-            (Self::Ok, Outcome::Done) => Reply::Simple("OK"),
+            (Self::Ok, Outcome::Done) => Reply::OK,
             (Self::Ok | Self::Bulk, Outcome::Absent) => Reply::Null,
             (Self::Bulk, Outcome::Value(value)) => bulk(value),
             (Self::Integer, Outcome::Integer(number)) => Reply::Integer(number),
@@ -195,10 +103,6 @@ impl Shape {
             _ => Reply::Error("ERR the group's answer does not belong to this command".to_owned()),
         }
     }
-}
-
-fn flush(name: &str) -> Command<'static> {
-    Command::Flush { database: (name == "flushdb").then_some(0) }
 }
 
 /// The bytes that GETRANGE returns.
@@ -257,17 +161,6 @@ mod tests {
         assert_eq!(refused("expire k 9223372036854775807"), overflow);
         assert_eq!(refused("expire k 1 SOON"), "ERR Unsupported option SOON");
         assert!(refused(&format!("foo {}", "x".repeat(100_000))).len() < 500);
-    }
-
-    #[test]
-    fn every_name_is_known_with_some_number_of_arguments() {
-        for name in NAMES {
-            let known = (0..4).any(|n| {
-                let arguments = [&b"1"[..]; 4];
-                translate(name, &arguments[..n]).is_ok()
-            });
-            assert!(known, "{name}");
-        }
     }
 
     #[test]

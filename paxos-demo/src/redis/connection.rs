@@ -4,15 +4,14 @@
 //! it: TCP makes it wait. What it may hold here is a small buffer for free, and a part of a common budget
 //! while it sends a longer request.
 
-use super::command::Refusal;
-use super::databases::{Words, translate_in};
-use super::keys;
-use super::local::{Answer, Client, NO_AUTH};
-use super::pipeline::{Pipeline, error_text};
-use super::scripts;
-use super::transaction::{self, Transaction};
+mod requests;
+
+use super::catalog::Entry;
+use super::local::{Client, NO_AUTH};
+use super::pipeline::Pipeline;
+use super::transaction::Transaction;
 use super::wire::{self, Excess, Progress, ProtocolError, Reply};
-use crate::store::{Command, Outcome, Strings, Watched};
+use crate::store::Watched;
 use bytes::{Buf, BufMut, BytesMut};
 use std::io;
 use std::sync::Arc;
@@ -35,6 +34,8 @@ pub const UNSENT_BYTES: u32 = 64 * 1024;
 /// Time for a client to notice that it was told good-bye, and what of it is passed over meanwhile.
 const PARTING_TIME: Duration = Duration::from_secs(1);
 const PARTING_BYTES: u64 = 16 << 20;
+/// No command has a longer name.
+const NAME_BYTES_MAX: usize = 64;
 /// Unit of the budget.
 const PERMIT_BYTES: usize = 1024;
 
@@ -71,6 +72,8 @@ pub struct Connection<S = TcpStream> {
     watched: Watched,
     /// Since READONLY: old answers are good enough.
     reads_here: bool,
+    /// The last command: the next one is often the same.
+    last: Option<&'static Entry>,
 }
 
 /// Ends a connection so that its client reads what was said last: a system that closes with input unread has it forget that.
@@ -82,8 +85,16 @@ pub async fn part(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
     .await;
 }
 
-fn not_in_multi(name: &str) -> Refusal {
-    Refusal::Said(format!("ERR {} is not offered inside MULTI", name.to_ascii_uppercase()))
+/// Waits for `work` until a time. What is done at once, as most is, takes neither clock nor timer.
+async fn before<T>(
+    end: impl FnOnce() -> Instant,
+    work: impl Future<Output = io::Result<T>>,
+) -> io::Result<T> {
+    tokio::select! {
+        biased;
+        done = work => done,
+        () = async { tokio::time::sleep_until(end()).await } => Err(io::ErrorKind::TimedOut.into()),
+    }
 }
 
 /// What became of the input.
@@ -112,6 +123,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             transaction: None,
             watched: Watched::default(),
             reads_here: false,
+            last: None,
         }
     }
 
@@ -159,7 +171,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     async fn take_requests(&mut self) -> io::Result<Taken> {
         // The requests borrow from it.
         let input = std::mem::take(&mut self.input);
-        let (mut taken, mut name) = (0, String::new());
+        let (mut taken, mut requests, mut name) = (0, 0, String::new());
         let end = loop {
             if let Some(excess) = &mut self.excess {
                 match excess.pass(&input[taken..]) {
@@ -173,6 +185,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                     Err(error) => break self.nonsense(&error),
                 }
             }
+            while let Some(length) = self.queue_short(&input[taken..]) {
+                (taken, requests, self.deadline) = (taken + length, requests + 1, None);
+            }
             let mut text = Vec::new();
             match wire::next_request(&input[taken..], &mut self.progress, &mut text) {
                 Ok(Some((arguments, length))) => {
@@ -180,8 +195,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                     self.deadline = None;
                     // An empty line or array asks for nothing.
                     if let Some(first) = arguments.first() {
+                        requests += 1;
                         name.clear();
-                        name.extend(first.iter().map(|byte| char::from(byte.to_ascii_lowercase())));
+                        name.extend(
+                            first
+                                .iter()
+                                .take(NAME_BYTES_MAX)
+                                .map(|byte| char::from(byte.to_ascii_lowercase())),
+                        );
                         if !self.execute(&name, &arguments).await? {
                             break Taken::Close;
                         }
@@ -198,7 +219,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 Err(error) => break self.nonsense(&error),
             }
         };
-        self.flush().await?;
+        self.client.count_requests(requests);
+        self.settle().await?;
+        self.write().await?;
         self.input = input;
         self.input.advance(taken);
         Ok(end)
@@ -210,231 +233,34 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         Taken::Close
     }
 
-    /// Answers a request or queues it; false if it is the last one.
-    async fn execute(&mut self, name: &str, arguments: &[&[u8]]) -> io::Result<bool> {
-        let rest = &arguments[1..];
-        // A web page can have a browser send these, with commands behind them.
-        if matches!(name, "post" | "host:") {
-            return Ok(false);
-        }
-        if !self.client.is_let_in() && !matches!(name, "auth" | "hello" | "quit" | "reset") {
-            self.pipeline.answered(&Reply::Error(NO_AUTH.to_owned()), self.client.protocol);
-            return Ok(true);
-        }
-        // What is asked before is answered in the language of before, and executed before what EXEC brings.
-        if matches!(name, "hello" | "info" | "reset" | "readonly" | "readwrite")
-            || transaction::is_about(name)
-            || scripts::is_about(name)
-            || keys::is_about(name)
-        {
-            self.flush().await?;
-        }
-        if self.client.wants_status(name) {
-            let status = self.pipeline.status(self.client.replica()).await;
-            self.client.take_status(status);
-        }
-        if name == "info" && self.client.status.is_some() {
-            self.client.sizes = self.pipeline.sizes(self.client.replica()).await;
-            self.read_here(self.reads_here);
-        }
-        let database = self.client.database;
-        let said = if transaction::is_about(name) {
-            self.transact(name, rest).await
-        } else if scripts::is_about(name) {
-            self.run_script(name, rest).await
-        } else if keys::is_about(name) {
-            match &mut self.transaction {
-                Some(transaction) => {
-                    transaction.spoil();
-                    Err(not_in_multi(name))
-                }
-                None => keys::answer(&mut self.pipeline, database, name, rest).await,
-            }
-        } else {
-            match (self.client.answer(name, rest), &mut self.transaction) {
-                (Ok(Answer::Close(reply)), _) => {
-                    self.pipeline.answered(&reply, self.client.protocol);
-                    return Ok(false);
-                }
-                (Ok(Answer::Reply(reply)), _) if name == "reset" => {
-                    (self.transaction, self.watched) = (None, Watched::default());
-                    self.read_here(false);
-                    Ok(reply)
-                }
-                (Ok(Answer::Reply(_)), Some(transaction)) if matches!(name, "readonly" | "readwrite") => {
-                    transaction.spoil();
-                    Err(Refusal::Said(format!(
-                        "ERR {} inside MULTI is not allowed",
-                        name.to_ascii_uppercase()
-                    )))
-                }
-                (Ok(Answer::Reply(reply)), Some(transaction)) => {
-                    transaction.answered(reply, self.pipeline.command_bytes_max())
-                }
-                (Ok(Answer::Reply(reply)), None) => {
-                    if matches!(name, "readonly" | "readwrite") {
-                        self.read_here(name == "readonly");
-                    }
-                    Ok(reply)
-                }
-                (Ok(Answer::NotHere), Some(transaction)) => {
-                    transaction.push(database, name, rest, self.pipeline.command_bytes_max())
-                }
-                (Ok(Answer::NotHere), None) => {
-                    match translate_in(database, name, &Words::new(database, name, rest).get()) {
-                        Ok((command, shape)) => loop {
-                            match self.pipeline.push(name, &command, shape) {
-                                Ok(true) => return Ok(true),
-                                Ok(false) => self.flush().await?,
-                                Err(text) => break Err(Refusal::Said(text)),
-                            }
-                        },
-                        Err(refusal) => Err(refusal),
-                    }
-                }
-                (Err(refusal), transaction) => {
-                    transaction.iter_mut().for_each(Transaction::spoil);
-                    Err(refusal)
-                }
-            }
-        };
-        let reply = said.unwrap_or_else(|refusal| Reply::Error(refusal.text(name, arguments)));
-        self.pipeline.answered(&reply, self.client.protocol);
-        // A transaction's answer may be long, and others may wait for its room.
-        if self.pipeline.is_full() || self.pipeline.holds_room() {
-            self.flush().await?;
-        }
-        Ok(true)
-    }
-
-    /// MULTI and what belongs to it.
-    async fn transact(&mut self, name: &str, rest: &[&[u8]]) -> Result<Reply, Refusal> {
-        if rest.is_empty() == (name == "watch") {
-            self.transaction.iter_mut().for_each(Transaction::spoil);
-            return Err(Refusal::Arity);
-        }
-        match (name, self.transaction.take()) {
-            ("multi", None) => self.transaction = Some(Transaction::new(self.client.database)),
-            ("unwatch", None) => self.forget_watched(),
-            ("discard", Some(transaction)) => {
-                self.client.database = transaction.database();
-                self.forget_watched();
-            }
-            ("exec", Some(transaction)) => {
-                let before = transaction.database();
-                let reply = self.exec(transaction).await;
-                if !matches!(reply, Ok(Reply::Array(_))) {
-                    self.client.database = before;
-                }
-                self.forget_watched();
-                return reply;
-            }
-            ("exec", None) => return Err(Refusal::Plain("ERR EXEC without MULTI")),
-            ("discard", None) => return Err(Refusal::Plain("ERR DISCARD without MULTI")),
-            ("watch", None) => self.watch(rest).await?,
-            (_, Some(mut transaction)) if name == "unwatch" => {
-                let queued = transaction.answered(Reply::Simple("OK"), self.pipeline.command_bytes_max());
-                self.transaction = Some(transaction);
-                return queued;
-            }
-            ("multi", transaction) => {
-                self.transaction = transaction;
-                return Err(Refusal::Plain("ERR MULTI calls can not be nested"));
-            }
-            (_, transaction) => {
-                self.transaction = transaction;
-                return Err(Refusal::Said(format!(
-                    "ERR {} inside MULTI is not allowed",
-                    name.to_ascii_uppercase()
-                )));
-            }
-        }
-        Ok(Reply::Simple("OK"))
-    }
-
-    async fn run_script(&mut self, name: &str, rest: &[&[u8]]) -> Result<Reply, Refusal> {
-        if let Some(transaction) = &mut self.transaction {
-            if name == "script" {
-                transaction.spoil();
-                return Err(not_in_multi(name));
-            }
-            let bytes_max = self.pipeline.command_bytes_max();
-            return transaction.push_script(self.client.database, name, rest, bytes_max);
-        }
-        self.pipeline.read_from(None);
-        let reply =
-            scripts::answer(self.client.scripts(), &mut self.pipeline, self.client.database, name, rest)
-                .await;
-        self.read_here(self.reads_here);
-        reply
-    }
-
-    async fn exec(&mut self, transaction: Transaction) -> Result<Reply, Refusal> {
-        if transaction.has_scripts() {
-            self.pipeline.read_from(None);
-            let steps = transaction.into_steps(self.client.scripts());
-            let replies = scripts::run_together(&mut self.pipeline, steps, &self.watched).await?;
-            return Ok(replies.map_or(Reply::NullArray, Reply::Array));
-        }
-        let bytes_max = self.pipeline.command_bytes_max();
-        let Some(command) = transaction.encode(&self.watched, bytes_max)? else {
-            return Ok(transaction.reply(None));
-        };
-        let result = self.pipeline.request(&command).await;
-        let result = result.map_err(|error| Refusal::Said(error_text(&error)))?;
-        Ok(transaction.reply(Some(&result)))
-    }
-
-    /// From now on EXEC does nothing if one of these keys changes.
-    async fn watch(&mut self, keys: &[&[u8]]) -> Result<(), Refusal> {
-        let words = Words::new(self.client.database, "watch", keys);
-        let keys = &*words.get();
-        if self.watched.len() + keys.len() > transaction::WATCHED_MAX {
-            let max = transaction::WATCHED_MAX;
-            return Err(Refusal::Said(format!("ERR a connection watches at most {max} keys here")));
-        }
-        let result = self.pipeline.ask(&Command::Watch { keys: Strings::new(keys) }).await?;
-        let Ok(Outcome::Integer(turn)) = Outcome::parse(&result) else {
-            return Err(Refusal::Plain(transaction::TOO_NEW));
-        };
-        self.watched.add(keys, turn as u64);
-        self.read_here(self.reads_here);
-        Ok(())
-    }
-
-    fn forget_watched(&mut self) {
-        self.watched = Watched::default();
-        self.read_here(self.reads_here);
-    }
-
-    /// Whether old answers are good enough. They are not for what is watched: it would have changed before.
-    fn read_here(&mut self, here: bool) {
-        self.reads_here = here;
-        let is_local = here && self.watched.is_empty();
-        self.pipeline.read_from(is_local.then(|| self.client.replica()));
-    }
-
-    async fn flush(&mut self) -> io::Result<()> {
+    /// Has what waits executed. Its replies wait for those that follow, unless they are many or bad news.
+    async fn settle(&mut self) -> io::Result<()> {
         // What is there is written before more is asked for: replies are long, and do not pile up here.
         while self.pipeline.run(self.client.protocol, &mut self.output).await {
             self.write().await?;
         }
-        self.write().await?;
-        self.pipeline.written();
+        let errors = self.pipeline.take_errors();
+        let is_urgent = !errors.is_empty() || self.pipeline.holds_room() || self.output.len() >= INPUT_BYTES;
+        self.client.count_errors(errors);
+        if is_urgent {
+            self.write().await?;
+            self.pipeline.written();
+        }
         Ok(())
     }
 
     async fn write(&mut self) -> io::Result<()> {
         let patience = if self.pipeline.holds_room() { PROGRESS_TIME } else { WRITE_TIME };
-        let end = Instant::now() + WRITE_TIME;
+        let mut end = None;
+        let mut until = |patience| {
+            (Instant::now() + patience).min(*end.get_or_insert_with(|| Instant::now() + WRITE_TIME))
+        };
         let mut rest = &self.output[..];
         while !rest.is_empty() {
-            let until = end.min(Instant::now() + patience);
-            let taken = timeout_at(until, self.stream.write(rest)).await??;
-            rest = &rest[taken..];
+            rest = &rest[before(|| until(patience), self.stream.write(rest)).await?..];
         }
         // What encrypts may have kept the end.
-        timeout_at(end, self.stream.flush()).await??;
+        before(|| until(WRITE_TIME), self.stream.flush()).await?;
         self.output.clear();
         self.output.shrink_to(INPUT_BYTES);
         Ok(())

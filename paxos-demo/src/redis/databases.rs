@@ -2,7 +2,8 @@
 
 use std::borrow::Cow;
 
-use super::command::{Refusal, Shape, translate};
+use super::catalog::Keys;
+use super::command::Refusal;
 use crate::store::databases::name_in;
 use crate::store::{Command, DATABASES, integer};
 
@@ -18,19 +19,13 @@ pub enum Words<'a> {
 
 impl<'a> Words<'a> {
     /// Names the keys among the arguments of a command.
-    pub fn new(database: u8, name: &str, rest: &'a [&'a [u8]]) -> Self {
+    pub fn new(database: u8, keys: Keys, rest: &'a [&'a [u8]]) -> Self {
         if database == 0 {
             return Self::Plain(rest);
         }
-        let is_key = |at: usize| match name {
-            "del" | "unlink" | "exists" | "touch" | "mget" | "watch" => true,
-            "mset" => at.is_multiple_of(2),
-            "scan" | "dbsize" | "flushdb" | "flushall" => false,
-            _ => at == 0,
-        };
         let named = rest.iter().enumerate();
         let named =
-            named.map(|(at, word)| if is_key(at) { name_in(database, word) } else { Cow::Borrowed(*word) });
+            named.map(|(at, word)| if keys.has(at) { name_in(database, word) } else { Cow::Borrowed(*word) });
         Self::Named(named.collect())
     }
 
@@ -43,21 +38,14 @@ impl<'a> Words<'a> {
     }
 }
 
-/// The command for the group, of [`Words`]; `name` is in lower case.
-pub fn translate_in<'a>(
-    database: u8,
-    name: &str,
-    words: &'a [&'a [u8]],
-) -> Result<(Command<'a>, Shape), Refusal> {
-    let (command, shape) = translate(name, words)?;
-    Ok(match command {
-        Command::DbSize if database > 0 => (Command::DbSizeOf { database }, shape),
-        Command::Scan { cursor, count, pattern, .. } => {
-            (Command::Scan { database, cursor, count, pattern }, shape)
-        }
-        Command::Flush { database: Some(_) } => (Command::Flush { database: Some(database) }, shape),
-        command => (command, shape),
-    })
+/// A command that is about all keys, for those of a database.
+pub fn in_database(database: u8, command: Command<'_>) -> Command<'_> {
+    match command {
+        Command::DbSize if database > 0 => Command::DbSizeOf { database },
+        Command::Scan { cursor, count, pattern, .. } => Command::Scan { database, cursor, count, pattern },
+        Command::Flush { database: Some(_) } => Command::Flush { database: Some(database) },
+        command => command,
+    }
 }
 
 /// The database that SELECT names.

@@ -44,12 +44,16 @@ pub(super) fn text(shared: &Shared, status: Option<&Status>, sizes: &[[u64; 2]],
             vec![
                 figure("total_connections_received", served.load(Ordering::Relaxed)),
                 figure("total_commands_processed", commands.load(Ordering::Relaxed)),
+                figure("total_error_replies", shared.errors().values().sum()),
             ],
         ),
     ];
     if let Some(status) = status {
+        let (scripts, script_bytes) = shared.scripts.size();
         let memory = vec![
             figure("used_memory", status.state_bytes),
+            figure("used_memory_scripts", script_bytes as u64),
+            figure("number_of_cached_scripts", scripts as u64),
             // 0: no bound.
             figure("maxmemory", status.state_bytes_max.unwrap_or(0)),
             word("maxmemory_policy", "noeviction"),
@@ -63,6 +67,9 @@ pub(super) fn text(shared: &Shared, status: Option<&Status>, sizes: &[[u64; 2]],
             false => vec![word("role", "slave"), word("master_link_status", "down")],
         },
     ));
+    let errors =
+        shared.errors().iter().map(|(kind, count)| format!("errorstat_{kind}:count={count}")).collect();
+    sections.push(("Errorstats", errors));
     // One that cannot say it by database still knows how many there are.
     let all = [[status.map_or(0, |status| status.keys), 0]];
     let sizes = if sizes.is_empty() { &all } else { sizes };

@@ -10,51 +10,42 @@ use crate::store::{Command, Outcome, READ_RESULT_BYTES_MAX, SCAN_KEYS_MAX};
 const TOO_MANY: Refusal =
     Refusal::Plain("ERR these are more keys than are returned at once; walk through them with SCAN");
 
-/// Whether a command walks; `name` is in lower case.
-pub fn is_about(name: &str) -> bool {
-    matches!(name, "keys" | "randomkey")
+/// Answers KEYS, which has a pattern, or RANDOMKEY.
+pub async fn answer(pipeline: &mut Pipeline, database: u8, rest: &[&[u8]]) -> Result<Reply, Refusal> {
+    let [pattern] = rest else { return any(pipeline, database).await };
+    let keys = all(pipeline, database, if pattern.is_empty() { NOTHING } else { pattern }).await?;
+    Ok(Reply::Array(keys.into_iter().map(Reply::Bulk).collect()))
 }
 
-/// Answers one of these commands.
-pub async fn answer(
-    pipeline: &mut Pipeline,
-    database: u8,
-    name: &str,
-    rest: &[&[u8]],
-) -> Result<Reply, Refusal> {
-    match (name, rest) {
-        ("keys", [pattern]) => {
-            let pattern = if pattern.is_empty() { NOTHING } else { pattern };
-            let (mut all, mut cursor, mut bytes) = (Vec::new(), 0, 0);
-            loop {
-                let (next, keys) = step(pipeline, database, cursor, SCAN_KEYS_MAX as u32, pattern).await?;
-                bytes += keys.iter().map(|key| key.len() + 4).sum::<usize>();
-                if bytes > READ_RESULT_BYTES_MAX {
-                    return Err(TOO_MANY);
-                }
-                all.extend(keys.into_iter().map(Reply::Bulk));
-                if next == 0 {
-                    return Ok(Reply::Array(all));
-                }
-                cursor = next;
-            }
+/// The keys that are like a pattern; all are like an empty one.
+pub async fn all(pipeline: &mut Pipeline, database: u8, pattern: &[u8]) -> Result<Vec<Vec<u8>>, Refusal> {
+    let (mut all, mut cursor, mut bytes) = (Vec::new(), 0, 0);
+    loop {
+        let (next, keys) = step(pipeline, database, cursor, SCAN_KEYS_MAX as u32, pattern).await?;
+        bytes += keys.iter().map(|key| key.len() + 4).sum::<usize>();
+        if bytes > READ_RESULT_BYTES_MAX {
+            return Err(TOO_MANY);
         }
-        ("randomkey", []) => {
-            // From any place to the end, and once more from the beginning.
-            let mut cursor = fastrand::u64(1..1 << 53);
-            let mut is_second = false;
-            loop {
-                let (next, keys) = step(pipeline, database, cursor, 1, b"").await?;
-                if let Some(key) = keys.into_iter().next() {
-                    return Ok(Reply::Bulk(key));
-                }
-                if next == 0 && std::mem::replace(&mut is_second, true) {
-                    return Ok(Reply::Null);
-                }
-                cursor = next;
-            }
+        all.extend(keys);
+        if next == 0 {
+            return Ok(all);
         }
-        _ => Err(Refusal::Arity),
+        cursor = next;
+    }
+}
+
+/// From any place to the end, and once more from the beginning.
+async fn any(pipeline: &mut Pipeline, database: u8) -> Result<Reply, Refusal> {
+    let (mut cursor, mut is_second) = (fastrand::u64(1..1 << 53), false);
+    loop {
+        let (next, keys) = step(pipeline, database, cursor, 1, b"").await?;
+        if let Some(key) = keys.into_iter().next() {
+            return Ok(Reply::Bulk(key));
+        }
+        if next == 0 && std::mem::replace(&mut is_second, true) {
+            return Ok(Reply::Null);
+        }
+        cursor = next;
     }
 }
 

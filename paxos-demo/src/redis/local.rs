@@ -1,11 +1,13 @@
 //! What a connection is asked and answers by itself: greetings, settings, what clients want to know when
 //! they connect. It needs no replica.
 
+use super::catalog::{self, How, Rest};
 use super::command::{Refusal, printable};
 use super::passwords::Passwords;
 use super::scripts::Scripts;
 use super::wire::{Protocol, Reply};
 use super::{databases, info};
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -36,6 +38,8 @@ const CLIENT_HELP: [&str; 6] = [
     "SETINFO <option> <value> -- Accepts the client's lib-name or lib-ver.",
     "SETNAME <name> -- Assigns a name to the current connection.",
 ];
+/// Scripts can make up any number of them.
+const ERROR_KINDS_MAX: usize = 128;
 /// Longest name that a client may give itself.
 const NAME_BYTES_MAX: usize = 256;
 /// What CONFIG GET knows: nothing can be set, and these are asked for by benchmarks.
@@ -52,6 +56,8 @@ pub struct Shared {
     pub served: AtomicU64,
     /// Requests so far.
     pub commands: AtomicU64,
+    /// Errors that were replied so far, by their first word.
+    pub errors: Mutex<BTreeMap<String, u64>>,
     /// When the replica was asked last how it is, and whether it serves.
     pub said: Mutex<Option<(Instant, bool)>>,
     /// When the server was started.
@@ -125,10 +131,14 @@ impl Client {
         self.shared.replica
     }
 
-    /// Counts a request. Whether the replica is to be asked how it is before the answer: a health check wants to know, and nobody
+    /// Counts requests.
+    pub(super) fn count_requests(&self, count: u64) {
+        self.shared.commands.fetch_add(count, Ordering::Relaxed);
+    }
+
+    /// Whether the replica is to be asked how it is before the answer: a health check wants to know, and nobody
     /// needs it more than twice a second.
     pub fn wants_status(&self, name: &str) -> bool {
-        self.shared.commands.fetch_add(1, Ordering::Relaxed);
         match name {
             "info" => true,
             "ping" | "role" => self.shared.said().as_ref().is_none_or(|(at, _)| at.elapsed() >= STATUS_TIME),
@@ -145,63 +155,93 @@ impl Client {
 
     /// Answers a request, if no replica is needed; `name` is in lower case.
     pub fn answer(&mut self, name: &str, rest: &[&[u8]]) -> Result<Answer, Refusal> {
-        Ok(Answer::Reply(match (name, rest) {
-            ("ping", [] | [_]) if !self.shared.serves() => return Err(Refusal::Plain(NOT_SERVING)),
-            ("auth", [_]) if self.shared.passwords.is_open() => return Err(Refusal::Plain(NO_PASSWORD)),
-            ("auth", [password]) => self.authenticate(USER, password)?,
-            ("auth", [user, password]) => self.authenticate(user, password)?,
-            ("role", []) if self.shared.serves() => {
-                Reply::Array(vec![bulk("master"), Reply::Integer(0), Reply::Array(Vec::new())])
-            }
-            ("role", []) => {
-                let nobody =
-                    [bulk("slave"), bulk("none"), Reply::Integer(0), bulk("connect"), Reply::Integer(-1)];
-                Reply::Array(nobody.into())
-            }
-            ("ping", []) => Reply::Simple("PONG"),
-            ("ping" | "echo", [text]) => Reply::Bulk(text.to_vec()),
-            ("time", []) => {
-                let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-                Reply::Array(vec![bulk(&now.as_secs().to_string()), bulk(&now.subsec_micros().to_string())])
-            }
-            ("select", [number]) => {
-                self.database = databases::chosen(number)?;
-                Reply::Simple("OK")
-            }
-            ("readonly" | "readwrite", []) => Reply::Simple("OK"),
-            ("quit", _) => return Ok(Answer::Close(Reply::Simple("OK"))),
-            ("reset", []) => {
-                self.protocol = Protocol::Resp2;
-                self.name.clear();
-                self.database = 0;
-                self.is_let_in = self.shared.passwords.is_open();
-                Reply::Simple("RESET")
-            }
-            ("hello", _) => self.hello(rest)?,
-            ("client", [word, rest @ ..]) => self.client(&lower(word), rest)?,
-            ("config", [word, patterns @ ..]) => config(&lower(word), patterns)?,
-            ("command", [word, ..]) if lower(word) == "count" => Reply::Integer(0),
-            // redis-cli asks when it starts, and shows its own help if there is none.
-            ("command", [word, ..]) if lower(word) == "docs" => {
-                return Err(unknown_subcommand("COMMAND", "docs"));
-            }
-            ("command", _) => Reply::Array(Vec::new()),
-            ("info", sections) => Reply::Bulk(
-                info::text(&self.shared, self.status.as_ref(), &self.sizes, sections).into_bytes(),
-            ),
-            (
-                "auth" | "role" | "ping" | "echo" | "select" | "reset" | "client" | "config" | "readonly"
-                | "readwrite" | "time",
-                _,
-            ) => {
-                return Err(Refusal::Arity);
-            }
+        let run = match catalog::find(name, rest).map(|entry| entry.how) {
+            Ok(How::Local(run)) => run,
+            Err(Refusal::Arity) if catalog::is_local(name) => return Err(Refusal::Arity),
             _ => return Ok(Answer::NotHere),
-        }))
+        };
+        run(self, rest).map(if name == "quit" { Answer::Close } else { Answer::Reply })
+    }
+
+    /// Counts errors that were replied, by their first words.
+    pub(super) fn count_errors(&self, kinds: Vec<String>) {
+        for kind in kinds {
+            let mut errors = self.shared.errors();
+            if errors.len() < ERROR_KINDS_MAX || errors.contains_key(&kind) {
+                *errors.entry(kind).or_default() += 1;
+            }
+        }
+    }
+
+    pub(super) fn ping(&self, rest: Rest<'_>) -> Result<Reply, Refusal> {
+        match rest {
+            _ if !self.shared.serves() => Err(Refusal::Plain(NOT_SERVING)),
+            [text] => Ok(Reply::Bulk(text.to_vec())),
+            _ => Ok(Reply::Simple("PONG")),
+        }
+    }
+
+    pub(super) fn role(&self) -> Reply {
+        Reply::Array(match self.shared.serves() {
+            true => vec![bulk("master"), Reply::Integer(0), Reply::Array(Vec::new())],
+            false => {
+                vec![bulk("slave"), bulk("none"), Reply::Integer(0), bulk("connect"), Reply::Integer(-1)]
+            }
+        })
+    }
+
+    pub(super) fn info(&self, sections: Rest<'_>) -> Reply {
+        bulk(&info::text(&self.shared, self.status.as_ref(), &self.sizes, sections))
+    }
+
+    pub(super) fn auth(&mut self, rest: Rest<'_>) -> Result<Reply, Refusal> {
+        match rest {
+            [user, password] => self.authenticate(user, password),
+            _ if self.shared.passwords.is_open() => Err(Refusal::Plain(NO_PASSWORD)),
+            _ => self.authenticate(USER, rest[0]),
+        }
+    }
+
+    pub(super) fn select(&mut self, rest: Rest<'_>) -> Result<Reply, Refusal> {
+        self.database = databases::chosen(rest[0])?;
+        Ok(Reply::OK)
+    }
+
+    pub(super) fn reset(&mut self) -> Reply {
+        *self = Self::new(Arc::clone(&self.shared), self.number);
+        Reply::Simple("RESET")
+    }
+
+    pub(super) fn config(&self, rest: Rest<'_>) -> Result<Reply, Refusal> {
+        let (word, patterns) = (&*lower(rest[0]), &rest[1..]);
+        match (word, patterns) {
+            ("get", [_, ..]) => {
+                let asked = |name: &str| {
+                    patterns
+                        .iter()
+                        .any(|pattern| *pattern == b"*" || pattern.eq_ignore_ascii_case(name.as_bytes()))
+                };
+                let found = SETTINGS.iter().filter(|(name, _)| asked(name));
+                Ok(Reply::Map(
+                    found.map(|(name, value)| (*name, Reply::Bulk(value.as_bytes().to_vec()))).collect(),
+                ))
+            }
+            ("get", []) => Err(Refusal::Plain("ERR wrong number of arguments for 'config|get' command")),
+            ("set", _) => Err(Refusal::Plain(
+                "ERR CONFIG SET failed: this server is configured by its cluster.toml alone",
+            )),
+            ("resetstat", []) => {
+                self.shared.errors().clear();
+                self.shared.served.store(0, Ordering::Relaxed);
+                self.shared.commands.store(0, Ordering::Relaxed);
+                Ok(Reply::OK)
+            }
+            _ => Err(unknown_subcommand("CONFIG", word)),
+        }
     }
 
     /// `HELLO [version [AUTH user password] [SETNAME name]]`.
-    fn hello(&mut self, rest: &[&[u8]]) -> Result<Reply, Refusal> {
+    pub(super) fn hello(&mut self, rest: &[&[u8]]) -> Result<Reply, Refusal> {
         let (protocol, mut words) = match rest {
             [] => (self.protocol, rest),
             [b"2", words @ ..] => (Protocol::Resp2, words),
@@ -251,10 +291,11 @@ impl Client {
             return Err(Refusal::Plain("WRONGPASS invalid username-password pair or user is disabled."));
         }
         self.is_let_in = true;
-        Ok(Reply::Simple("OK"))
+        Ok(Reply::OK)
     }
 
-    fn client(&mut self, word: &str, rest: &[&[u8]]) -> Result<Reply, Refusal> {
+    pub(super) fn client(&mut self, rest: Rest<'_>) -> Result<Reply, Refusal> {
+        let (word, rest) = (&*lower(rest[0]), &rest[1..]);
         Ok(match (word, rest) {
             ("setinfo", [what, said]) => {
                 let what = lower(what);
@@ -268,12 +309,12 @@ impl Client {
                     let text = format!("ERR {what} cannot contain spaces, newlines or special characters.");
                     return Err(Refusal::Said(text));
                 }
-                Reply::Simple("OK")
+                Reply::OK
             }
             ("help", []) => Reply::Array(CLIENT_HELP.map(Reply::Simple).into()),
             ("setname", [name]) => {
                 self.set_name(name)?;
-                Reply::Simple("OK")
+                Reply::OK
             }
             ("getname", []) if self.name.is_empty() => Reply::Null,
             ("getname", []) => Reply::Bulk(self.name.clone()),
@@ -298,6 +339,10 @@ impl Client {
 }
 
 impl Shared {
+    pub(super) fn errors(&self) -> MutexGuard<'_, BTreeMap<String, u64>> {
+        self.errors.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn said(&self) -> MutexGuard<'_, Option<(Instant, bool)>> {
         self.said.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -312,26 +357,22 @@ fn bulk(text: &str) -> Reply {
     Reply::Bulk(text.as_bytes().to_vec())
 }
 
-fn config(word: &str, patterns: &[&[u8]]) -> Result<Reply, Refusal> {
-    match (word, patterns) {
-        ("get", [_, ..]) => {
-            let asked = |name: &str| {
-                patterns
-                    .iter()
-                    .any(|pattern| *pattern == b"*" || pattern.eq_ignore_ascii_case(name.as_bytes()))
-            };
-            let found = SETTINGS.iter().filter(|(name, _)| asked(name));
-            Ok(Reply::Map(
-                found.map(|(name, value)| (*name, Reply::Bulk(value.as_bytes().to_vec()))).collect(),
-            ))
-        }
-        ("get", []) => Err(Refusal::Plain("ERR wrong number of arguments for 'config|get' command")),
-        ("set", _) => {
-            Err(Refusal::Plain("ERR CONFIG SET failed: this server is configured by its cluster.toml alone"))
-        }
-        ("resetstat", []) => Ok(Reply::Simple("OK")),
-        _ => Err(unknown_subcommand("CONFIG", word)),
+pub(super) fn command(rest: Rest<'_>) -> Result<Reply, Refusal> {
+    match rest.first().map(|word| lower(word)).as_deref() {
+        Some("count") => Ok(Reply::Integer(0)),
+        // redis-cli asks when it starts, and shows its own help if there is none.
+        Some("docs") => Err(unknown_subcommand("COMMAND", "docs")),
+        _ => Ok(Reply::Array(Vec::new())),
     }
+}
+
+pub(super) fn time_of_day() -> Reply {
+    time(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())
+}
+
+/// A time since 1970, as TIME tells it.
+pub(super) fn time(now: Duration) -> Reply {
+    Reply::Array(vec![bulk(&now.as_secs().to_string()), bulk(&now.subsec_micros().to_string())])
 }
 
 fn unknown_subcommand(command: &str, word: &str) -> Refusal {

@@ -1,10 +1,59 @@
-//! Options of SET and EXPIRE, in any order, as Redis reads them.
+//! Arguments of commands, options in any order, as Redis reads them.
 
-use super::command::Refusal;
-use crate::store::{Command, Expiry, ExpiryCondition, SetCondition, SetOptions, integer};
+use super::catalog::Rest;
+use super::command::{Refusal, Shape};
+use crate::store::{Command, Expiry, ExpiryCondition, SetCondition, SetOptions, Strings, integer};
+
+type Translated<'a> = Result<(Command<'a>, Shape), Refusal>;
+
+pub(super) fn number(word: &[u8]) -> Result<i64, Refusal> {
+    integer(word).ok_or(NOT_AN_INTEGER)
+}
+
+pub(super) fn negated(word: &[u8]) -> Result<i64, Refusal> {
+    number(word)?.checked_neg().ok_or(Refusal::Plain("ERR decrement would overflow"))
+}
+
+pub(super) fn set_command<'a>(key: &'a [u8], value: &'a [u8], words: Rest<'_>) -> Translated<'a> {
+    if words.is_empty() {
+        return Ok((Command::Set { key, value }, Shape::Ok));
+    }
+    let options = set(words)?;
+    Ok((Command::SetWith { key, value, options }, if options.return_old { Shape::Bulk } else { Shape::Ok }))
+}
+
+/// A key, a time, a value.
+pub(super) fn set_for<'a>(name: &str, rest: Rest<'a>, unit_ms: i64) -> Translated<'a> {
+    let options =
+        SetOptions { expiry: Expiry::In(positive(name, rest[1], unit_ms)?), ..SetOptions::default() };
+    Ok((Command::SetWith { key: rest[0], value: rest[2], options }, Shape::Ok))
+}
+
+/// EXPIRE and its like, whose names say what their times are.
+pub(super) fn expire_command<'a>(name: &str, rest: Rest<'a>) -> Translated<'a> {
+    let ms = milliseconds(name, rest[1], if name.starts_with('p') { 1 } else { 1000 })?;
+    let (absolute, condition) = (name.ends_with("at"), expire(&rest[2..])?);
+    Ok((Command::Expire { key: rest[0], ms, absolute, condition }, Shape::Integer))
+}
+
+pub(super) fn delete(keys: Rest<'_>) -> Translated<'_> {
+    Ok(match keys {
+        [key] => (Command::Del { key }, Shape::Flag),
+        _ => (Command::DelMany { keys: Strings::new(keys) }, Shape::Integer),
+    })
+}
+
+pub(super) fn flush(database: Option<u8>, words: Rest<'_>) -> Translated<'static> {
+    match words {
+        [] => {}
+        [word] if word.eq_ignore_ascii_case(b"sync") || word.eq_ignore_ascii_case(b"async") => {}
+        _ => return Err(SYNTAX),
+    }
+    Ok((Command::Flush { database }, Shape::Ok))
+}
 
 /// Reads what follows key and value of a SET.
-pub(super) fn set(words: &[&[u8]]) -> Result<SetOptions, Refusal> {
+fn set(words: &[&[u8]]) -> Result<SetOptions, Refusal> {
     let SetOptions { mut condition, mut expiry, mut return_old } = SetOptions::default();
     let mut time = None;
     let mut words = words.iter();
@@ -33,7 +82,7 @@ pub(super) fn set(words: &[&[u8]]) -> Result<SetOptions, Refusal> {
 }
 
 /// Reads what follows the time of an EXPIRE.
-pub(super) fn expire(words: &[&[u8]]) -> Result<Option<ExpiryCondition>, Refusal> {
+fn expire(words: &[&[u8]]) -> Result<Option<ExpiryCondition>, Refusal> {
     use ExpiryCondition::{Earlier, EarlierThanSome, Later, None as Absent, Some as Present};
     let mut condition = None;
     for word in words {
@@ -98,7 +147,7 @@ pub(super) fn positive(command: &str, number: &[u8], unit_ms: i64) -> Result<i64
 }
 
 /// A time in milliseconds.
-pub(super) fn milliseconds(command: &str, number: &[u8], unit_ms: i64) -> Result<i64, Refusal> {
+fn milliseconds(command: &str, number: &[u8], unit_ms: i64) -> Result<i64, Refusal> {
     integer(number).ok_or(NOT_AN_INTEGER)?.checked_mul(unit_ms).ok_or_else(|| invalid(command))
 }
 

@@ -1,12 +1,12 @@
 //! What a client has sent ahead, on its way to the group.
 //!
 //! Requests of one connection are executed in the order in which they were sent, yet not one by one: those
-//! that wait go to the group together, several commands in one datagram, which become one op (or, if all of
-//! them read, none). So what depends on each other stays in order, whatever the network does.
+//! that wait go to the group together, as one command (which is no op if all of them
+//! read). So what depends on each other stays in order, whatever the network does.
 //!
 //! Writes whose results are short travel together, and so do reads. Reads may find more than a leader returns at
-//! once; then they are asked again in halves, which is free, since they change nothing. What does not fit a
-//! datagram travels alone. Where the group has no room for what some of them store, each is asked for alone, too: those that
+//! once; then they are asked again in halves, which is free, since they change nothing. What is long
+//! travels alone. Where the group has no room for what some of them store, each is asked for alone, too: those that
 //! delete are taken.
 //!
 //! Two kinds of errors are our own: `-TRYAGAIN` promises that nothing was applied, `-UNKNOWN` says that the
@@ -15,7 +15,7 @@
 use super::command::{Refusal, Shape};
 use super::remote::Remote;
 use super::transaction::TOO_NEW;
-use super::wire::{Protocol, Reply, write_reply};
+use super::wire::{Protocol, Reply, write_bulk, write_reply};
 use crate::store::session::RequestError;
 use crate::store::{
     COMMAND_HEADER_BYTES, COMMANDS_MAX, Command, Failure, Outcome, SHORT_COMMANDS_MAX, Strings,
@@ -33,6 +33,8 @@ use tokio::time::timeout;
 const LENGTH_BYTES: usize = 4;
 // Whatever travels together in a datagram is few enough to be one command.
 const _: () = assert!(abi::PAYLOAD_BYTES_MAX / (COMMAND_HEADER_BYTES + LENGTH_BYTES) <= COMMANDS_MAX);
+/// Datagrams of writes that travel together: they leave at once, and take one round.
+const WRITE_DATAGRAMS: usize = 8;
 /// Replies gathered before they are written.
 const OUTPUT_BYTES: usize = 16 * 1024;
 /// How long a member has to say how many keys it has.
@@ -62,8 +64,7 @@ enum Slot {
 struct Asked {
     /// Where its command is.
     command: Range<usize>,
-    /// Its name in `names`.
-    name: Range<usize>,
+    name: Cow<'static, str>,
     shape: Shape,
 }
 
@@ -72,11 +73,9 @@ struct Asked {
 pub struct Pipeline {
     remote: Remote,
     slots: VecDeque<Slot>,
-    /// To the first of those that need the group.
-    replies: VecDeque<Reply>,
     answers: Vec<u8>,
     commands: Vec<u8>,
-    names: String,
+    errors: Vec<String>,
     count: usize,
     kind: Kind,
     /// Reads that are asked for at once; learned from what fitted.
@@ -91,10 +90,9 @@ impl Pipeline {
         Self {
             remote,
             slots: VecDeque::new(),
-            replies: VecDeque::new(),
             answers: Vec::new(),
             commands: Vec::new(),
-            names: String::new(),
+            errors: Vec::new(),
             count: 0,
             kind: Kind::Short,
             reads_max: usize::MAX,
@@ -104,6 +102,7 @@ impl Pipeline {
 
     /// A request was answered without the group.
     pub fn answered(&mut self, reply: &Reply, protocol: Protocol) {
+        self.note_error(reply);
         let start = self.answers.len();
         write_reply(reply, protocol, &mut self.answers);
         self.slots.push_back(Slot::Here(start..self.answers.len()));
@@ -111,6 +110,15 @@ impl Pipeline {
 
     /// Adds a command, if it can go along with those that wait: false if they have to go first.
     pub fn push(&mut self, name: &str, command: &Command<'_>, shape: Shape) -> Result<bool, String> {
+        self.add(name.to_owned().into(), command, shape)
+    }
+
+    pub(super) fn add(
+        &mut self,
+        name: Cow<'static, str>,
+        command: &Command<'_>,
+        shape: Shape,
+    ) -> Result<bool, String> {
         let start = self.commands.len();
         command.encode(&mut self.commands).map_err(|error| format!("ERR {error}"))?;
         let group = self.remote.group();
@@ -124,7 +132,10 @@ impl Pipeline {
             _ if command.has_short_result() => Kind::Short,
             _ => Kind::Alone,
         };
-        let max = group.part_bytes_max();
+        let max = match kind {
+            Kind::Short => group.command_bytes_max().min(WRITE_DATAGRAMS * group.part_bytes_max()),
+            _ => group.part_bytes_max(),
+        };
         let bytes = COMMAND_HEADER_BYTES + self.commands.len() + (self.count + 1) * LENGTH_BYTES;
         let fits = bytes <= max
             && match kind {
@@ -138,9 +149,7 @@ impl Pipeline {
         }
         (self.kind, self.count) = (kind, self.count + 1);
         let command = start..self.commands.len();
-        let start = self.names.len();
-        self.names.push_str(name);
-        self.slots.push_back(Slot::There(Asked { command, name: start..self.names.len(), shape }));
+        self.slots.push_back(Slot::There(Asked { command, name, shape }));
         Ok(true)
     }
 
@@ -154,9 +163,16 @@ impl Pipeline {
         self.remote.group().command_bytes_max()
     }
 
-    /// Has one command executed now: nothing waits.
-    pub async fn request(&mut self, command: &[u8]) -> Result<Vec<u8>, RequestError> {
-        self.remote.request(command).await
+    /// Has several commands executed now, as one.
+    pub(super) async fn ask_many(&mut self, commands: &[Command<'_>]) -> Result<Vec<u8>, Refusal> {
+        let commands = commands.iter().map(Command::encoded).collect::<Result<Vec<_>, _>>()?;
+        let commands: Vec<&[u8]> = commands.iter().map(Vec::as_slice).collect();
+        self.ask(&Command::Many { commands: Strings::new(&commands) }).await
+    }
+
+    /// The first words of the errors that were replied since the last time.
+    pub(super) fn take_errors(&mut self) -> Vec<String> {
+        std::mem::take(&mut self.errors)
     }
 
     /// Has one command executed now, if the group takes it: nothing waits.
@@ -164,7 +180,7 @@ impl Pipeline {
         let said = |error: &dyn std::fmt::Display| Refusal::Said(format!("ERR {error}"));
         let bytes = command.encoded().map_err(|error| said(&error))?;
         self.remote.group().check(&bytes).map_err(|error| said(&error))?;
-        self.request(&bytes).await.map_err(|error| Refusal::Said(error_text(&error)))
+        self.remote.request(&bytes).await.map_err(|error| Refusal::Said(error_text(&error)))
     }
 
     /// Whether so much waits that it should be sent and written before more is taken.
@@ -176,22 +192,19 @@ impl Pipeline {
     /// should be written first.
     pub async fn run(&mut self, protocol: Protocol, output: &mut Vec<u8>) -> bool {
         loop {
-            self.write_replies(protocol, output);
+            self.write_answered(output);
             if self.slots.is_empty() {
                 break;
             }
             if output.len() >= OUTPUT_BYTES {
                 return true;
             }
-            self.execute().await;
+            self.execute(protocol, output).await;
         }
         self.answers.clear();
         self.answers.shrink_to(OUTPUT_BYTES);
         self.commands.clear();
         self.commands.shrink_to(OUTPUT_BYTES);
-        self.names.clear();
-        self.names.shrink_to(OUTPUT_BYTES);
-        self.count = 0;
         self.portion = usize::MAX;
         false
     }
@@ -223,59 +236,67 @@ impl Pipeline {
         self.remote.release();
     }
 
-    /// Appends the replies that are there, as far as none is missing in between.
-    fn write_replies(&mut self, protocol: Protocol, output: &mut Vec<u8>) {
-        while let Some(slot) = self.slots.front() {
-            match slot {
-                Slot::Here(range) => output.extend_from_slice(&self.answers[range.clone()]),
-                Slot::There(_) => {
-                    let Some(reply) = self.replies.pop_front() else { return };
-                    write_reply(&reply, protocol, output);
-                }
-            }
+    /// Appends the replies that are there, up to the next request that needs the group.
+    fn write_answered(&mut self, output: &mut Vec<u8>) {
+        while let Some(Slot::Here(range)) = self.slots.front() {
+            output.extend_from_slice(&self.answers[range.clone()]);
             self.slots.pop_front();
         }
     }
 
-    /// Asks the group for what comes next: one reply to each, in order.
-    async fn execute(&mut self) {
-        let Self { remote, slots, replies, commands, names, kind, reads_max, portion, .. } = self;
-        let there = slots.iter().filter_map(|slot| match slot {
-            Slot::There(asked) => Some(asked),
-            Slot::Here(_) => None,
-        });
-        let part: Vec<&Asked> = there.take(*portion).collect();
-        let result = match remote.request(&encode(commands, &part)).await {
+    /// Appends the reply to that request.
+    fn write_next(
+        &mut self,
+        said: Result<Outcome<'_>, &RequestError>,
+        protocol: Protocol,
+        output: &mut Vec<u8>,
+    ) {
+        self.write_answered(output);
+        let Some(Slot::There(Asked { name, shape, .. })) = self.slots.pop_front() else { return };
+        self.count -= 1;
+        let reply = match (shape, said) {
+            // The usual ones, without a copy.
+            (Shape::Ok, Ok(Outcome::Done)) => return output.extend_from_slice(b"+OK\r\n"),
+            (Shape::Bulk, Ok(Outcome::Value(value))) => return write_bulk(value, output),
+            (_, Ok(outcome)) => shape.reply(&name, outcome),
+            (_, Err(error)) => Reply::Error(error_text(error)),
+        };
+        self.note_error(&reply);
+        write_reply(&reply, protocol, output);
+    }
+
+    fn note_error(&mut self, reply: &Reply) {
+        if let Reply::Error(text) = reply {
+            let kind = text.chars().take_while(|c| c.is_ascii_alphanumeric() || *c == '_');
+            self.errors.push(kind.take(32).collect());
+        }
+    }
+
+    /// Asks the group for what comes next, and appends the replies; or finds that it has to ask for less.
+    async fn execute(&mut self, protocol: Protocol, output: &mut Vec<u8>) {
+        let count = self.count.min(self.portion);
+        let result = match self.remote.request(&encode(&self.commands, &self.slots, count)).await {
             Ok(result) => result,
             // A leader that does not know one of them refuses all.
-            Err(RequestError::Full | RequestError::Refused) if part.len() > 1 => {
-                *portion = 1;
-                return;
-            }
-            Err(error) => return replies.extend(part.iter().map(|_| Reply::Error(error_text(&error)))),
+            Err(RequestError::Full | RequestError::Refused) if count > 1 => return self.portion = 1,
+            Err(error) => return (0..count).for_each(|_| self.write_next(Err(&error), protocol, output)),
         };
-        let outcome = Outcome::parse(&result);
-        if *kind == Kind::Reads && part.len() > 1 && outcome.is_ok_and(|outcome| is_too_long(&outcome)) {
-            *portion = part.len() / 2;
-            *reads_max = *portion;
-            return;
-        }
-        match (&part[..], outcome) {
-            ([one], Ok(outcome)) => replies.push_back(one.shape.reply(&names[one.name.clone()], outcome)),
-            (_, Ok(Outcome::Results(results))) if results.iter().count() == part.len() => {
-                for (one, result) in part.iter().zip(results.iter()) {
-                    // What cannot be read is none of the outcomes that a shape tells.
-                    let outcome = result.and_then(|result| Outcome::parse(result).ok());
-                    replies.push_back(
-                        one.shape.reply(&names[one.name.clone()], outcome.unwrap_or(Outcome::Invalid)),
-                    );
-                }
-                if part.len() >= *reads_max {
-                    *reads_max = reads_max.saturating_mul(2);
+        // What cannot be read is none of the outcomes that a shape tells.
+        let read = |result| Outcome::parse(result).unwrap_or(Outcome::Invalid);
+        match read(&result) {
+            outcome if count == 1 => self.write_next(Ok(outcome), protocol, output),
+            outcome if self.kind == Kind::Reads && is_too_long(&outcome) => {
+                (self.portion, self.reads_max) = (count / 2, count / 2)
+            }
+            Outcome::Results(results) if results.iter().count() == count => {
+                results.iter().for_each(|result| {
+                    self.write_next(Ok(read(result.unwrap_or_default())), protocol, output)
+                });
+                if count >= self.reads_max {
+                    self.reads_max = self.reads_max.saturating_mul(2);
                 }
             }
-            _ => replies
-                .extend(part.iter().map(|one| one.shape.reply(&names[one.name.clone()], Outcome::Invalid))),
+            _ => (0..count).for_each(|_| self.write_next(Ok(Outcome::Invalid), protocol, output)),
         }
     }
 }
@@ -292,19 +313,24 @@ fn is_too_long(outcome: &Outcome<'_>) -> bool {
     }
 }
 
-fn encode<'a>(commands: &'a [u8], part: &[&Asked]) -> Cow<'a, [u8]> {
-    if let [one] = part {
-        return Cow::Borrowed(&commands[one.command.clone()]);
+/// The next `count` commands as one.
+fn encode<'a>(commands: &'a [u8], slots: &VecDeque<Slot>, count: usize) -> Cow<'a, [u8]> {
+    let mut next = slots.iter().filter_map(|slot| match slot {
+        Slot::There(asked) => Some(&commands[asked.command.clone()]),
+        Slot::Here(_) => None,
+    });
+    if count == 1 {
+        return Cow::Borrowed(next.next().unwrap_or_default());
     }
-    let commands: Vec<&[u8]> = part.iter().map(|asked| &commands[asked.command.clone()]).collect();
-    let mut bytes = Vec::new();
-    let many = Command::Many { commands: Strings::new(&commands) };
-    many.encode(&mut bytes).expect("they fit a datagram");
+    let mut bytes = Vec::with_capacity(COMMAND_HEADER_BYTES + commands.len() + count * LENGTH_BYTES);
+    let mut part = Vec::with_capacity(count);
+    part.extend(next.take(count));
+    Command::Many { commands: Strings::new(&part) }.encode(&mut bytes).expect("they are short");
     Cow::Owned(bytes)
 }
 
 /// What is said of a request that failed.
-pub(super) fn error_text(error: &RequestError) -> String {
+fn error_text(error: &RequestError) -> String {
     match error {
         RequestError::TryAgain { .. } => format!("TRYAGAIN {error}"),
         RequestError::Unknown { .. } | RequestError::SessionLost | RequestError::Superseded => {

@@ -1,11 +1,13 @@
 //! The session of one connection with the group, asynchronously.
 
 use std::io;
+use std::pin::Pin;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use tokio::net::UdpSocket;
 use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
+use tokio::time::Sleep;
 
 use super::connection::{budget, permits};
 use crate::store::Command;
@@ -57,6 +59,8 @@ pub struct Remote {
     /// The member that is in this process, and the way to it.
     near: Option<(usize, Place)>,
     buffer: Box<[u8; DATAGRAM_BYTES]>,
+    /// One for all requests: putting it off costs nothing, while a new one wakes the runtime.
+    timer: Pin<Box<Sleep>>,
     room: Room,
     /// For the last result.
     permit: Option<OwnedSemaphorePermit>,
@@ -74,6 +78,7 @@ impl Remote {
             socket: UdpSocket::from_std(socket)?,
             near: None,
             buffer: Box::new([0; DATAGRAM_BYTES]),
+            timer: Box::pin(tokio::time::sleep(Duration::ZERO)),
             room,
             permit: None,
         })
@@ -87,7 +92,9 @@ impl Remote {
 
     /// Whether reads are answered by a member from what it has, however old.
     pub fn read_from(&mut self, member: Option<usize>) {
-        self.local = member.map(|member| (member, Session::new(member).with_local_reads()));
+        if member != self.local.as_ref().map(|(member, _)| *member) {
+            self.local = member.map(|member| (member, Session::new(member).with_local_reads()));
+        }
     }
 
     /// The group.
@@ -126,7 +133,7 @@ impl Remote {
     /// Has a checked command executed once and returns its result.
     pub async fn request(&mut self, command: &[u8]) -> Result<Vec<u8>, RequestError> {
         self.release();
-        let Self { group, session, local, socket, near, buffer, room, permit } = self;
+        let Self { group, session, local, socket, near, buffer, timer, room, permit } = self;
         let session = match local {
             Some((member, local)) if Command::parse(command).is_ok_and(|command| command.is_read()) => {
                 local.set_target(*member);
@@ -167,6 +174,7 @@ impl Remote {
                 Step::Failed(error) => return Err(error),
                 Step::Done => unreachable!("returned where the reply is"),
             };
+            timer.as_mut().reset(until.into());
             let reply;
             let heard = tokio::select! {
                 biased;
@@ -183,7 +191,7 @@ impl Remote {
                         None
                     }
                 },
-                () = tokio::time::sleep_until(until.into()) => None,
+                () = timer.as_mut() => None,
             };
             let now = Instant::now();
             step = match heard {

@@ -3,15 +3,20 @@
 //! Nothing of it goes to the group before, so a connection that ends, DISCARD, or a command that is none leaves no trace. The
 //! group executes several commands of one op with nothing in between; if all of them read, no op is needed. What was watched goes
 //! along, and the group looks whether it changed when it executes them.
+//!
+//! What the group cannot execute so, or answer within one op, is [rehearsed](super::rehearsal).
 
-use std::ops::Range;
-
-use super::command::{Refusal, Shape};
-use super::databases::{Words, translate_in};
-use super::lua::Step;
+use super::catalog::{Entry, How, Rest};
+use super::command::Refusal;
+use super::databases::{Words, in_database};
+use super::pipeline::Pipeline;
+use super::rehearsal::{self, Step};
 use super::scripts::{self, Scripts};
 use super::wire::Reply;
-use crate::store::{COMMANDS_MAX, Command, Outcome, SHORT_COMMANDS_MAX, Strings, Watched};
+use crate::store::outcome::SHORT_SHARE_BYTES;
+use crate::store::{
+    COMMANDS_MAX, Command, KEPT_RESULT_BYTES_MAX, Outcome, SHORT_COMMANDS_MAX, Strings, Watched,
+};
 
 /// Keys that a connection watches at most: few enough beside what a transaction may take.
 pub const WATCHED_MAX: usize = 4096;
@@ -21,247 +26,208 @@ pub const TOO_NEW: &str = "ERR this needs every replica of the group to run a re
 /// What is said of a transaction that changed nothing.
 const ABORTED: &str = "EXECABORT Transaction discarded because of previous errors.";
 
-/// Whether a command is about transactions themselves; `name` is in lower case.
-pub fn is_about(name: &str) -> bool {
-    matches!(name, "multi" | "exec" | "discard" | "watch" | "unwatch")
-}
-
-/// What a short reply takes in the queue.
-const REPLY_BYTES: usize = 64;
-
-fn too_long(bytes_max: usize) -> Refusal {
-    Refusal::Said(format!("ERR a transaction takes at most {bytes_max} bytes here"))
-}
-
-#[derive(Debug)]
-enum Queued {
-    /// Answered without the group.
-    Here(Reply),
-    /// For the group: where its command is.
-    There { command: Range<usize>, name: String, shape: Shape },
-    /// Runs as a script.
-    Script { database: u8, name: String, words: Vec<Vec<u8>> },
-}
+/// What a command takes in the queue besides its words, and what each of these does.
+const EACH_BYTES: usize = 16;
+/// The longest text of a number.
+const NUMBER_BYTES: usize = 20;
 
 /// What was queued since MULTI.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Transaction {
-    queue: Vec<Queued>,
-    commands: Vec<u8>,
-    /// Bytes of what is no command of the store.
-    answers: usize,
-    reads: bool,
-    database: u8,
+    queue: Vec<Step>,
+    bytes: usize,
+    bytes_max: usize,
+    /// The database that the connection used before.
+    pub database: u8,
     /// Something was wrong: EXEC executes nothing.
     is_spoiled: bool,
 }
 
 impl Transaction {
     /// Nothing queued yet, on a connection that uses this database.
-    pub fn new(database: u8) -> Self {
-        Self { reads: true, database, ..Self::default() }
+    pub fn new(database: u8, bytes_max: usize) -> Self {
+        Self { queue: Vec::new(), bytes: 0, bytes_max, database, is_spoiled: false }
     }
 
-    /// The database that the connection used before.
-    pub fn database(&self) -> u8 {
-        self.database
+    /// Queues what was answered without the group.
+    pub fn answered(&mut self, reply: Reply) -> Result<Reply, Refusal> {
+        self.keep(reply.bytes(), Step::Said(reply))
     }
 
-    /// Queues what was answered without the group, if there is room for it.
-    pub fn answered(&mut self, reply: Reply, bytes_max: usize) -> Result<Reply, Refusal> {
-        let bytes = if let Reply::Bulk(bytes) = &reply { bytes.len() } else { 0 };
-        self.keep(Queued::Here(reply), bytes, bytes_max)
+    /// Queues a command that needs the group.
+    pub fn push(&mut self, database: u8, entry: &'static Entry, rest: Rest<'_>) -> Result<Reply, Refusal> {
+        let How::Store(translate) = entry.how else {
+            let bytes = rest.iter().map(|word| word.len() + EACH_BYTES).sum();
+            return self.keep(bytes, Step::request(database, entry, rest));
+        };
+        let words = Words::new(database, entry.keys, rest);
+        let words = words.get();
+        let (command, shape) = translate(&words)?;
+        let command = in_database(database, command).encoded()?;
+        self.keep(command.len(), Step::Command { command, name: entry.name, shape })
     }
 
-    /// Queues what is no command of the store, and holds so many bytes.
-    fn keep(&mut self, queued: Queued, bytes: usize, bytes_max: usize) -> Result<Reply, Refusal> {
-        self.answers += REPLY_BYTES + bytes;
-        if self.answers > bytes_max {
-            self.spoil();
-            return Err(too_long(bytes_max));
-        }
+    fn keep(&mut self, bytes: usize, step: Step) -> Result<Reply, Refusal> {
         if !self.is_spoiled {
-            self.queue.push(queued);
-        }
-        Ok(Reply::Simple("QUEUED"))
-    }
-
-    /// Queues a command for the group, of which all together may take `bytes_max`.
-    pub fn push(
-        &mut self,
-        database: u8,
-        name: &str,
-        rest: &[&[u8]],
-        bytes_max: usize,
-    ) -> Result<Reply, Refusal> {
-        let start = self.commands.len();
-        let words = Words::new(database, name, rest);
-        let queued = translate_in(database, name, &words.get()).and_then(|(command, shape)| {
-            command.encode(&mut self.commands).map_err(|error| Refusal::Said(format!("ERR {error}")))?;
-            self.reads &= command.is_read();
-            Ok(Queued::There { command: start..self.commands.len(), name: name.to_owned(), shape })
-        });
-        let queued = queued.and_then(|queued| {
-            let count = self.queue.iter().filter(|queued| matches!(queued, Queued::There { .. })).count();
-            // The answers of an op are short.
-            let count_max = if self.reads { COMMANDS_MAX } else { SHORT_COMMANDS_MAX };
-            if count >= count_max {
+            self.bytes += bytes + EACH_BYTES;
+            if self.bytes > self.bytes_max {
+                self.spoil();
                 return Err(Refusal::Said(format!(
-                    "ERR such a transaction has at most {count_max} commands here"
+                    "ERR a transaction takes at most {} bytes here",
+                    self.bytes_max
                 )));
             }
-            if self.commands.len() + 4 * (count + 2) > bytes_max {
-                return Err(too_long(bytes_max));
-            }
-            Ok(queued)
-        });
-        match queued {
-            Ok(_) if self.is_spoiled => self.commands.clear(),
-            Ok(queued) => self.queue.push(queued),
-            Err(refusal) => {
-                self.spoil();
-                return Err(refusal);
-            }
+            self.queue.push(step);
         }
         Ok(Reply::Simple("QUEUED"))
-    }
-
-    /// Queues a command that runs as a script.
-    pub fn push_script(
-        &mut self,
-        database: u8,
-        name: &str,
-        rest: &[&[u8]],
-        bytes_max: usize,
-    ) -> Result<Reply, Refusal> {
-        let words: Vec<_> = rest.iter().map(|word| word.to_vec()).collect();
-        let bytes = words.iter().map(Vec::len).sum();
-        self.keep(Queued::Script { database, name: name.to_owned(), words }, bytes, bytes_max)
-    }
-
-    /// Whether some of it runs as scripts: then all of it does.
-    pub fn has_scripts(&self) -> bool {
-        self.queue.iter().any(|queued| matches!(queued, Queued::Script { .. }))
-    }
-
-    /// What is to run, step by step.
-    pub fn into_steps(self, scripts: &Scripts) -> Vec<Step> {
-        let Self { queue, commands, .. } = self;
-        let step = |queued| match queued {
-            Queued::Here(reply) => Step::Said(reply),
-            Queued::There { command, name, shape } => {
-                Step::Command { command: commands[command].to_vec(), name, shape }
-            }
-            Queued::Script { database, name, words } => {
-                let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
-                match scripts::read(scripts, database, &name, &words) {
-                    Ok(script) => Step::Script(script),
-                    Err(refusal) => Step::Said(Reply::Error(refusal.text(&name, &words))),
-                }
-            }
-        };
-        queue.into_iter().map(step).collect()
     }
 
     /// It will change nothing.
     pub fn spoil(&mut self) {
-        self.is_spoiled = true;
-        (self.queue, self.commands) = (Vec::new(), Vec::new());
+        (self.is_spoiled, self.queue) = (true, Vec::new());
     }
 
-    /// The command that executes all of it, of at most `bytes_max`; `None` if nothing is for the group.
-    pub fn encode(&self, watched: &Watched, bytes_max: usize) -> Result<Option<Vec<u8>>, Refusal> {
+    /// EXEC.
+    pub async fn execute(
+        self,
+        pipeline: &mut Pipeline,
+        scripts: &Scripts,
+        watched: &Watched,
+    ) -> Result<Reply, Refusal> {
         if self.is_spoiled {
             return Err(Refusal::Plain(ABORTED));
         }
-        let commands: Vec<&[u8]> = (self.queue.iter())
-            .filter_map(|queued| match queued {
-                Queued::There { command, .. } => Some(&self.commands[command.clone()]),
-                Queued::Here(_) | Queued::Script { .. } => None,
-            })
-            .collect();
-        let commands = Strings::new(&commands);
-        let watched = watched.bytes();
-        let command = match (watched.is_empty(), commands.is_empty()) {
-            (true, true) => return Ok(None),
-            (true, false) => Command::Many { commands },
-            (false, _) => Command::IfUnchanged { watched: &watched, commands },
-        };
-        let mut bytes = Vec::new();
-        command.encode(&mut bytes).map_err(|error| Refusal::Said(format!("ERR {error}")))?;
-        if bytes.len() > bytes_max { Err(too_long(bytes_max)) } else { Ok(Some(bytes)) }
+        if let Some(commands) = self.commands()
+            && is_answered_whole(pipeline, &commands).await?
+        {
+            let commands = Strings::new(&commands);
+            let result = match (watched.is_empty(), commands.is_empty()) {
+                (true, true) => Vec::new(),
+                (true, false) => pipeline.ask(&Command::Many { commands }).await?,
+                (false, _) => {
+                    pipeline.ask(&Command::IfUnchanged { watched: &watched.bytes(), commands }).await?
+                }
+            };
+            return Ok(self.reply(&result));
+        }
+        let steps = self.queue.into_iter().map(|step| match step {
+            Step::Request { database, entry: Entry { how: How::Script, name, .. }, rest } => {
+                let read = scripts::read(
+                    scripts,
+                    database,
+                    name,
+                    &rest.iter().map(Vec::as_slice).collect::<Vec<_>>(),
+                );
+                read.unwrap_or_else(|refusal| Step::Said(Reply::Error(refusal.text(name, &[]))))
+            }
+            step => step,
+        });
+        let replies = rehearsal::together(pipeline, steps.collect(), watched).await?;
+        Ok(replies.map_or(Reply::NullArray, Reply::Array))
     }
 
-    /// The reply to EXEC; `result` is the group's, if it was asked.
-    pub fn reply(self, result: Option<&[u8]>) -> Reply {
-        let mut results = match result.map(Outcome::parse) {
-            Some(Ok(Outcome::Results(results))) => results.iter().collect(),
-            Some(Ok(Outcome::Failure(failure))) => return Reply::Error(format!("EXECABORT {failure}")),
-            Some(Ok(Outcome::Absent)) => return Reply::NullArray,
+    /// What is for the group, if it has commands for all of that.
+    fn commands(&self) -> Option<Vec<&[u8]>> {
+        let there = self.queue.iter().filter(|step| !matches!(step, Step::Said(_)));
+        there
+            .map(|step| if let Step::Command { command, .. } = step { Some(&command[..]) } else { None })
+            .collect()
+    }
+
+    /// The reply to EXEC, by the group's result for [`Self::commands`].
+    fn reply(self, result: &[u8]) -> Reply {
+        let mut results = match Outcome::parse(result) {
+            Ok(Outcome::Results(results)) => results.iter().collect(),
+            Ok(Outcome::Failure(failure)) => return Reply::Error(format!("EXECABORT {failure}")),
+            Ok(Outcome::Absent) => return Reply::NullArray,
             _ => Vec::new(),
         }
         .into_iter();
-        let replies = self.queue.into_iter().map(|queued| match queued {
-            Queued::Here(reply) => reply,
-            Queued::There { name, shape, .. } => {
+        let replies = self.queue.into_iter().map(|step| match step {
+            Step::Said(reply) => reply,
+            Step::Command { name, shape, .. } => {
                 let outcome = results.next().flatten().and_then(|result| Outcome::parse(result).ok());
-                shape.reply(&name, outcome.unwrap_or(Outcome::Invalid))
+                shape.reply(name, outcome.unwrap_or(Outcome::Invalid))
             }
-            Queued::Script { .. } => unreachable!("it is executed step by step"),
+            Step::Request { .. } | Step::Script(_) => unreachable!("it is rehearsed"),
         });
         Reply::Array(replies.collect())
     }
 }
 
+/// Whether the group takes so many commands at once, and has room for their results, as long as its values are now.
+async fn is_answered_whole(pipeline: &mut Pipeline, encoded: &[&[u8]]) -> Result<bool, Refusal> {
+    let commands = encoded.iter().map(|command| Command::parse(command)).collect::<Result<Vec<_>, _>>()?;
+    if commands.iter().all(Command::is_read) {
+        return Ok(commands.len() <= COMMANDS_MAX);
+    }
+    let returned = commands.iter().filter(|command| !command.has_short_result()).map(Command::keys);
+    let Some(returned) = returned.collect::<Option<Vec<_>>>().map(|keys| keys.concat()) else {
+        return Ok(false);
+    };
+    let shares = commands.len() + returned.len();
+    if returned.is_empty() || shares > SHORT_COMMANDS_MAX {
+        return Ok(shares <= SHORT_COMMANDS_MAX);
+    }
+    let mut bytes = shares * SHORT_SHARE_BYTES;
+    // A value grows by no more than the commands that name its key are long.
+    for (command, encoded) in commands.iter().zip(encoded).filter(|(command, _)| command.grows()) {
+        let keys = command.keys().unwrap_or_default();
+        bytes += returned.iter().filter(|key| keys.contains(key)).count() * encoded.len().max(NUMBER_BYTES);
+    }
+    pipeline.read_from(None);
+    let questions: Vec<_> = returned.iter().map(|key| Command::Strlen { key }).collect();
+    let lengths = pipeline.ask_many(&questions).await?;
+    let Outcome::Results(lengths) = Outcome::parse(&lengths)? else { return Ok(false) };
+    for length in lengths.iter().flatten() {
+        let Outcome::Integer(length) = Outcome::parse(length)? else { return Ok(false) };
+        bytes += length as usize;
+    }
+    Ok(bytes < KEPT_RESULT_BYTES_MAX)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::redis::catalog::find;
     use crate::store::KvStore;
 
     /// Room for all of a transaction.
     const ROOM: usize = 10_000;
 
-    fn encode(transaction: &Transaction) -> Result<Option<Vec<u8>>, Refusal> {
-        transaction.encode(&Watched::default(), ROOM)
-    }
-
-    fn queue(lines: &[&str]) -> (Transaction, Vec<Result<Reply, Refusal>>) {
-        let mut transaction = Transaction::new(0);
-        let said = lines.iter().map(|line| {
-            let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-            transaction.push(0, line.split(' ').next().unwrap(), &words[1..], ROOM)
-        });
-        let said = said.collect();
-        (transaction, said)
+    fn push(transaction: &mut Transaction, line: &str) -> Result<Reply, Refusal> {
+        let words: Vec<&[u8]> = line.split(' ').skip(1).map(str::as_bytes).collect();
+        transaction.push(0, find(line.split(' ').next().unwrap(), &words)?, &words)
     }
 
     #[test]
     fn all_of_it_is_one_command() {
-        let (mut transaction, said) = queue(&["set k 5", "incr k", "get k", "incr other"]);
-        assert!(said.iter().all(|said| *said == Ok(Reply::Simple("QUEUED"))));
-        transaction.answered(Reply::Simple("PONG"), ROOM).unwrap();
-        let (mut store, mut result) = (KvStore::default(), Vec::new());
-        store.apply(&encode(&transaction).unwrap().unwrap(), &mut result);
-        let [set, incr, get, other] =
-            [Reply::Simple("OK"), Reply::Integer(6), Reply::Bulk(b"6".to_vec()), Reply::Integer(1)];
-        let expected = vec![set, incr, get, other, Reply::Simple("PONG")];
-        assert_eq!(transaction.reply(Some(&result)), Reply::Array(expected));
+        let mut transaction = Transaction::new(0, ROOM);
+        for line in ["set k 5", "incr k", "get k", "incr other"] {
+            assert_eq!(push(&mut transaction, line), Ok(Reply::Simple("QUEUED")));
+        }
+        transaction.answered(Reply::Simple("PONG")).unwrap();
+        let (commands, mut result) = (transaction.commands().unwrap(), Vec::new());
+        KvStore::default()
+            .apply(&Command::Many { commands: Strings::new(&commands) }.encoded().unwrap(), &mut result);
+        let expected = [
+            Reply::OK,
+            Reply::Integer(6),
+            Reply::Bulk(b"6".to_vec()),
+            Reply::Integer(1),
+            Reply::Simple("PONG"),
+        ];
+        assert_eq!(transaction.reply(&result), Reply::Array(expected.into()));
     }
 
     #[test]
-    fn what_has_an_error_changes_nothing() {
-        for wrong in ["nonsense", "incrby k x", "get", &format!("set k {}", "x".repeat(ROOM))] {
-            let (transaction, said) = queue(&["set k 5", wrong, "set k 6"]);
-            assert!(said[1].is_err(), "{wrong}");
-            assert_eq!(encode(&transaction), Err(Refusal::Plain(ABORTED)), "{wrong}");
+    fn a_queue_is_bounded_whatever_is_in_it() {
+        let ways: [fn(&mut Transaction) -> _; 3] =
+            [|it| push(it, "incr k"), |it| push(it, "randomkey"), |it| it.answered(Reply::OK)];
+        for queue in ways {
+            let mut transaction = Transaction::new(0, ROOM);
+            assert!((0..=ROOM / EACH_BYTES).any(|_| queue(&mut transaction).is_err()));
+            assert!(transaction.is_spoiled && transaction.queue.is_empty());
         }
-        let mut transaction = Transaction::new(0);
-        let replies = (0..).map(|_| transaction.answered(Reply::Bulk(vec![0; 100]), ROOM));
-        assert_eq!(replies.take_while(Result::is_ok).count(), ROOM / (100 + REPLY_BYTES));
-        assert!(encode(&transaction).is_err() && transaction.queue.is_empty());
-        let writes = vec!["incr k"; SHORT_COMMANDS_MAX + 1];
-        assert!(encode(&queue(&writes).0).is_err());
-        assert!(encode(&queue(&writes[1..]).0).is_ok());
-        assert_eq!(encode(&queue(&[]).0), Ok(None));
     }
 }

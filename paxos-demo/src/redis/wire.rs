@@ -5,9 +5,6 @@
 //! Redis's own words, and the connection ends. A request that arrives byte by byte is looked over once
 //! ([`Progress`]).
 
-use redis_protocol::resp2::encode::encode_borrowed;
-use redis_protocol::resp2::types::BorrowedFrame;
-
 use super::inline;
 use crate::store::VALUE_BYTES_MAX;
 
@@ -123,6 +120,34 @@ pub fn next_request<'a>(input: &'a [u8], progress: &mut Progress, text: &'a mut 
         *progress = Progress::of_arguments(progress.argument_bytes_max);
     }
     found
+}
+
+/// [`next_request`] for what nearly all requests are: a few short arguments that have arrived together. How many of `arguments` they
+/// are, and the length; `None` for anything else, right or wrong.
+#[inline]
+pub(super) fn short_request<'a>(
+    input: &'a [u8],
+    progress: &Progress,
+    arguments: &mut [&'a [u8]; 8],
+) -> Option<(usize, usize)> {
+    let [b'*', count @ b'1'..=b'8', b'\r', b'\n', rest @ ..] = input else { return None };
+    let (count, mut rest) = (usize::from(count - b'0'), rest);
+    for argument in &mut arguments[..count] {
+        let [b'$', b'0'..=b'9', ..] = rest else { return None };
+        let (mut at, mut length) = (1, 0);
+        while let (..5, Some(digit @ b'0'..=b'9')) = (at, rest.get(at)) {
+            (at, length) = (at + 1, 10 * length + usize::from(digit - b'0'));
+        }
+        let ([b'\r', b'\n', bytes @ .., b'\r', b'\n'], behind) = rest[at..].split_at_checked(length + 4)?
+        else {
+            return None;
+        };
+        (*argument, rest) = (bytes, behind);
+        if length > progress.argument_bytes_max {
+            return None;
+        }
+    }
+    (progress.at == 0).then_some((count, input.len() - rest.len()))
 }
 
 fn inline<'a>(input: &[u8], argument_bytes_max: usize, text: &'a mut Vec<u8>) -> Found<'a> {
@@ -257,52 +282,92 @@ pub enum Reply {
     Map(Vec<(&'static str, Reply)>),
 }
 
+impl Reply {
+    /// Done.
+    pub const OK: Self = Self::Simple("OK");
+
+    /// The memory that it takes, about.
+    pub(super) fn bytes(&self) -> usize {
+        let held = match self {
+            Self::Status(text) | Self::Error(text) => text.len(),
+            Self::Bulk(bytes) => bytes.len(),
+            Self::Array(items) => items.iter().map(Self::bytes).sum(),
+            Self::Map(pairs) => pairs.iter().map(|(_, item)| item.bytes()).sum(),
+            _ => 0,
+        };
+        size_of::<Self>() + held
+    }
+}
+
 /// Appends a reply to `output`.
 pub fn write_reply(reply: &Reply, protocol: Protocol, output: &mut Vec<u8>) {
     match reply {
         Reply::Null | Reply::NullArray if protocol == Protocol::Resp3 => output.extend_from_slice(b"_\r\n"),
         Reply::NullArray => output.extend_from_slice(b"*-1\r\n"),
         Reply::Array(items) => {
-            write_length(b'*', items.len(), output);
+            write_number(b'*', items.len(), output);
             items.iter().for_each(|item| write_reply(item, protocol, output));
         }
         Reply::Map(pairs) => {
             match protocol {
-                Protocol::Resp2 => write_length(b'*', 2 * pairs.len(), output),
-                Protocol::Resp3 => write_length(b'%', pairs.len(), output),
+                Protocol::Resp2 => write_number(b'*', 2 * pairs.len(), output),
+                Protocol::Resp3 => write_number(b'%', pairs.len(), output),
             }
             for (name, value) in pairs {
-                append(&BorrowedFrame::BulkString(name.as_bytes()), output);
+                write_bulk(name.as_bytes(), output);
                 write_reply(value, protocol, output);
             }
         }
-        Reply::Status(text) => append(&BorrowedFrame::SimpleString(text.as_bytes()), output),
-        Reply::Simple(text) => append(&BorrowedFrame::SimpleString(text.as_bytes()), output),
-        Reply::Error(text) => append(&BorrowedFrame::Error(text), output),
-        Reply::Integer(number) => append(&BorrowedFrame::Integer(*number), output),
-        Reply::Bulk(bytes) => append(&BorrowedFrame::BulkString(bytes), output),
-        Reply::Null => append(&BorrowedFrame::Null, output),
+        Reply::Status(text) => write_line(b'+', text.as_bytes(), output),
+        Reply::Simple(text) => write_line(b'+', text.as_bytes(), output),
+        Reply::Error(text) => write_line(b'-', text.as_bytes(), output),
+        Reply::Integer(number) => write_number(b':', *number, output),
+        Reply::Bulk(bytes) => write_bulk(bytes, output),
+        Reply::Null => write_line(b'$', b"-1", output),
     }
 }
 
-/// Frames of the codec borrow, so the items of an array would have to live somewhere: they are written one by
-/// one behind its length.
-fn write_length(tag: u8, length: usize, output: &mut Vec<u8>) {
+#[inline]
+fn write_line(tag: u8, text: &[u8], output: &mut Vec<u8>) {
     output.push(tag);
-    output.extend_from_slice(length.to_string().as_bytes());
+    output.extend_from_slice(text);
     output.extend_from_slice(b"\r\n");
 }
 
-fn append(frame: &BorrowedFrame<'_>, output: &mut Vec<u8>) {
-    let start = output.len();
-    output.resize(start + frame.encode_len(false), 0);
-    let written = encode_borrowed(&mut output[start..], frame, false).expect("room was made");
-    output.truncate(start + written);
+fn write_number(tag: u8, number: impl itoa::Integer, output: &mut Vec<u8>) {
+    write_line(tag, itoa::Buffer::new().format(number).as_bytes(), output);
+}
+
+pub(super) fn write_bulk(bytes: &[u8], output: &mut Vec<u8>) {
+    write_number(b'$', bytes.len(), output);
+    output.extend_from_slice(bytes);
+    output.extend_from_slice(b"\r\n");
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_short_request_is_read_as_any_other_or_not_at_all() {
+        let whole = b"*3\r\n$3\r\nset\r\n$0\r\n\r\n$12\r\nab\r\n$1\r\ncdef\r\n*";
+        let mut read = 0;
+        for (at, byte) in (0..whole.len()).flat_map(|at| (0..=255).map(move |byte| (at, byte))) {
+            let mut input = whole.to_vec();
+            input[at] = byte;
+            for (input, bytes_max) in [(&input[..], 12), (&input[..], 11), (&input[..=at], 12)] {
+                let (mut progress, mut arguments) = (Progress::of_arguments(bytes_max), Default::default());
+                if let Some((count, length)) = short_request(input, &progress, &mut arguments) {
+                    assert_eq!(
+                        next_request(input, &mut progress, &mut Vec::new()),
+                        Ok(Some((arguments[..count].to_vec(), length)))
+                    );
+                    read += 1;
+                }
+            }
+        }
+        assert!(read > 15 * 256, "{read}");
+    }
     use proptest::prelude::*;
 
     fn request(arguments: &[&[u8]]) -> Vec<u8> {

@@ -145,6 +145,15 @@ pub enum Command<'a> {
         /// As those of a [`Self::Many`].
         commands: Strings<'a>,
     },
+    /// An [`Self::IfUnchanged`] of any number of writes whose results are known already: `Done`, or `Absent`.
+    Commit {
+        /// What it relies on.
+        watched: &'a [u8],
+        /// Encoded commands that set, delete, flush, or change a deadline.
+        commands: Strings<'a>,
+    },
+    /// `Integer`: the group's time at the last op, in unix milliseconds.
+    Clock,
 }
 
 /// In which way SET sets.
@@ -206,6 +215,7 @@ impl Command<'_> {
             | Self::Strlen { .. }
             | Self::Ttl { .. }
             | Self::ExpireTime { .. }
+            | Self::Clock
             | Self::DbSize
             | Self::DbSizeOf { .. }
             | Self::DbSizes
@@ -223,6 +233,7 @@ impl Command<'_> {
             | Self::Expire { .. }
             | Self::Persist { .. }
             | Self::Flush { .. }
+            | Self::Commit { .. }
             | Self::Watch { .. } => false,
         }
     }
@@ -235,7 +246,7 @@ impl Command<'_> {
             | Self::MSet { .. }
             | Self::IncrBy { .. }
             | Self::Append { .. } => true,
-            Self::Many { commands } | Self::IfUnchanged { commands, .. } => {
+            Self::Many { commands } | Self::IfUnchanged { commands, .. } | Self::Commit { commands, .. } => {
                 commands.iter().any(|command| Self::parse(command).is_ok_and(|command| command.grows()))
             }
             _ => false,

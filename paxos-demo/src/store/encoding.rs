@@ -3,6 +3,7 @@
 //! `[op u8][flags u8][n u32]`, then for one key (`n` is its length) `[key]`, a number (i64) where the command
 //! has one, and the value; for several strings (`n` is their count) each as `[length u32][bytes]`. All
 //! little-endian. Nothing may follow, and unknown flags are refused. Behind the `n` bytes of an `IfUnchanged` stands a `Many`.
+//! Behind those of a `Commit` stand `[count u32]` and its commands as strings.
 //! `Scan` has its pattern in the place of a key, then `[cursor u64][count u32]`.
 
 use super::databases::database_of;
@@ -32,6 +33,8 @@ const WATCH: u8 = 16;
 const IF_UNCHANGED: u8 = 17;
 const FLUSH: u8 = 18;
 const SCAN: u8 = 19;
+const COMMIT: u8 = 20;
+const CLOCK: u8 = 21;
 
 // Flags of SET.
 const CONDITION: u8 = 0b11;
@@ -49,7 +52,23 @@ const ALL: u8 = 0xff;
 
 impl<'a> Command<'a> {
     /// Reads a command.
+    #[inline]
     pub fn parse(bytes: &'a [u8]) -> Result<Self, CommandError> {
+        Self::plain(bytes).map_or_else(|| Self::parse_any(bytes), Ok)
+    }
+
+    /// A GET or a SET without options: most commands are, and each is read several times on its way.
+    #[inline]
+    fn plain(bytes: &'a [u8]) -> Option<Self> {
+        let [operation, 0, a, b, c, d, rest @ ..] = bytes else { return None };
+        match (*operation, rest.split_at_checked(u32::from_le_bytes([*a, *b, *c, *d]) as usize)?) {
+            (GET, (key, [])) => Some(Self::Get { key }),
+            (SET, (key, value)) => Some(Self::Set { key, value }),
+            _ => None,
+        }
+    }
+
+    fn parse_any(bytes: &'a [u8]) -> Result<Self, CommandError> {
         let mut fields = Fields(bytes);
         let [operation, flags] = fields.array()?;
         let n = fields.u32()?;
@@ -73,6 +92,8 @@ impl<'a> Command<'a> {
             MANY => return Self::parse_many(Strings::parse(n, fields.rest())?),
             WATCH => return Ok(Self::Watch { keys: Strings::parse(n, fields.rest())? }),
             IF_UNCHANGED => return Self::parse_if_unchanged(fields.bytes(n)?, fields.rest()),
+            COMMIT => return Self::parse_commit(fields.bytes(n)?, fields),
+            CLOCK => {}
             GET | SET | DEL | INCR_BY | APPEND | STRLEN | EXPIRE | PERSIST | TTL | DB_SIZE | SCAN | FLUSH => {
             }
             _ => return Err(CommandError::UnknownOperation(operation)),
@@ -105,6 +126,7 @@ impl<'a> Command<'a> {
                 Self::Scan { database: flags, cursor, count, pattern: key }
             }
             _ if !key.is_empty() => return Err(CommandError::Trailing),
+            CLOCK => Self::Clock,
             FLUSH => Self::Flush { database: (flags != ALL).then_some(flags) },
             _ if flags == ALL => Self::DbSizes,
             _ if flags == 0 => Self::DbSize,
@@ -116,7 +138,7 @@ impl<'a> Command<'a> {
 
     fn parse_many(commands: Strings<'a>) -> Result<Self, CommandError> {
         for command in commands.iter() {
-            if matches!(command.first(), Some(&(MANY | WATCH | IF_UNCHANGED))) {
+            if matches!(command.first(), Some(&(MANY | WATCH | IF_UNCHANGED | COMMIT))) {
                 return Err(CommandError::Nested);
             }
             Self::parse(command)?;
@@ -140,11 +162,28 @@ impl<'a> Command<'a> {
         }
     }
 
+    fn parse_commit(watched: &'a [u8], mut fields: Fields<'a>) -> Result<Self, CommandError> {
+        if !watched.len().is_multiple_of(Watched::KEY_BYTES) {
+            return Err(CommandError::Unpaired);
+        }
+        let commands = Strings::parse(fields.u32()?, fields.rest())?;
+        for (at, command) in commands.iter().enumerate() {
+            match command.first() {
+                Some(&(SET | DEL | EXPIRE | PERSIST)) => {}
+                // Each may take long, so they are few.
+                Some(&FLUSH) if at < DATABASES => {}
+                _ => return Err(CommandError::Nested),
+            }
+            Self::parse(command)?;
+        }
+        Ok(Self::Commit { watched, commands })
+    }
+
     /// Whether the first release would execute this op in another way: there it would be an error, also if one of several commands is
     /// not known, and it knows one database. That would leave such a member different.
     pub fn is_recent(command: &[u8]) -> bool {
         match command {
-            [WATCH | IF_UNCHANGED | FLUSH | SCAN, ..] => true,
+            [WATCH | IF_UNCHANGED | FLUSH | SCAN | COMMIT | CLOCK, ..] => true,
             [TTL | DB_SIZE, flags, ..] => *flags != 0,
             [EXPIRE, flags, ..] if flags & !ABSOLUTE == ExpiryCondition::EarlierThanSome as u8 => true,
             [MANY, _, a, b, c, d, commands @ ..] => {
@@ -194,6 +233,14 @@ impl<'a> Command<'a> {
                 one(out, IF_UNCHANGED, 0, watched)?;
                 several(out, MANY, commands)
             }
+            Self::Commit { watched, commands } => {
+                one(out, COMMIT, 0, watched)?;
+                out.put_u32_le(
+                    u32::try_from(commands.len()).map_err(|_| CommandError::TooLong(commands.len()))?,
+                );
+                commands.encode(out)
+            }
+            Self::Clock => one(out, CLOCK, 0, &[]),
             Self::Set { key, value } => {
                 one(out, SET, 0, key)?;
                 out.put_slice(value);
@@ -235,9 +282,8 @@ fn is_elsewhere(name: &[u8]) -> bool {
 
 fn one(out: &mut impl BufMut, operation: u8, flags: u8, key: &[u8]) -> Result<(), CommandError> {
     let key_bytes = length(key)?;
-    out.put_u8(operation);
-    out.put_u8(flags);
-    out.put_u32_le(key_bytes);
+    let [a, b, c, d] = key_bytes.to_le_bytes();
+    out.put_slice(&[operation, flags, a, b, c, d]);
     out.put_slice(key);
     Ok(())
 }

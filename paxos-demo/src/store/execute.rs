@@ -19,14 +19,27 @@ impl KvStore {
     pub fn apply(&mut self, command: &[u8], result: &mut Vec<u8>) {
         match Command::parse(command) {
             Ok(Command::Many { commands }) => self.apply_many(commands, result),
-            Ok(Command::IfUnchanged { watched, .. }) if self.watches.have_changed(watched) => {
+            Ok(Command::IfUnchanged { watched, .. } | Command::Commit { watched, .. })
+                if self.watches.have_changed(watched) =>
+            {
                 Outcome::Absent.encode(result);
             }
             // All of it or nothing: whoever relied on keys has seen what each command will do, but not how much is stored.
-            Ok(Command::IfUnchanged { commands, .. }) if self.lacks_room(commands) => {
+            Ok(Command::IfUnchanged { commands, .. } | Command::Commit { commands, .. })
+                if self.lacks_room(commands) =>
+            {
                 Outcome::Failure(Failure::OutOfMemory).encode(result);
             }
             Ok(Command::IfUnchanged { commands, .. }) => self.apply_many(commands, result),
+            Ok(Command::Commit { commands, .. }) => {
+                let start = result.len();
+                for command in commands.iter() {
+                    self.sweep();
+                    self.apply(command, result);
+                    result.truncate(start);
+                }
+                Outcome::Done.encode(result);
+            }
             Ok(command) => self.apply_one(&command, KEPT_RESULT_BYTES_MAX, result),
             Err(_) => Outcome::Invalid.encode(result),
         }
@@ -118,6 +131,7 @@ impl KvStore {
                     Some(Some(at)) => at as i64,
                 })
             }
+            Command::Clock => Outcome::Integer(self.clock_ms() as i64),
             Command::DbSize => integer(self.size_of(0).0),
             Command::DbSizeOf { database } => integer(self.size_of(database).0),
             Command::DbSizes if !fits(DATABASES * (4 + 16)) => Outcome::Failure(Failure::ResultTooLong),

@@ -3,10 +3,10 @@
 //! So a place in this order means the same to each of them, today and after a restart: that is what a cursor of SCAN is.
 
 use std::cmp::Ordering;
-use std::sync::Arc;
 
 use electrode_replica::digest::Chain;
 use equivalent::{Comparable, Equivalent};
+use inline_array::InlineArray;
 
 /// The hash of a key.
 pub(super) fn hash(key: &[u8]) -> u64 {
@@ -17,7 +17,8 @@ pub(super) fn hash(key: &[u8]) -> u64 {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Key {
     hash: u64,
-    pub bytes: Arc<[u8]>,
+    /// One word, and shared like an `Arc`, for a few bytes more instead of 24.
+    pub bytes: InlineArray,
 }
 
 impl Key {

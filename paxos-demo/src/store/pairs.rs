@@ -20,7 +20,7 @@ const SWEEP_PAIRS: usize = 8;
 /// What a pair counts besides its bytes where all replicas must count alike: not quite what it takes.
 pub(super) const PAIR_OVERHEAD_BYTES: u64 = 128;
 /// What a pair takes besides its bytes, about. `tests/footprint.rs` measures it.
-const PAIR_MEMORY_BYTES: u64 = 165;
+pub const PAIR_MEMORY_BYTES: u64 = 140;
 /// What a deadline takes, about.
 const DEADLINE_MEMORY_BYTES: u64 = 50;
 /// What may be stored by default, overhead included. All replicas must use the same number.
@@ -99,14 +99,21 @@ impl KvStore {
     }
 
     /// Drops some of what is due.
+    #[inline]
     pub(super) fn sweep(&mut self) {
+        if self.spaces.iter().any(|space| space.due > 0) {
+            self.drop_due();
+        }
+    }
+
+    fn drop_due(&mut self) {
         for _ in 0..SWEEP_PAIRS {
             let spaces = self.spaces.iter_mut().filter(|space| space.due > 0);
             let Some(space) = spaces.min_by(|a, b| a.deadlines.first().cmp(&b.deadlines.first())) else {
                 return;
             };
             let (_, key) = space.deadlines.first().expect("what is due has a deadline");
-            let key = Arc::clone(key);
+            let key = key.clone();
             space.remove(Name::new(&key), self.clock_ms);
         }
     }
@@ -205,12 +212,12 @@ impl KvStore {
     /// All pairs, those that are due and not dropped yet among them: when they are dropped is part
     /// of what replicas agree on.
     pub fn pairs(&self) -> Pairs {
-        self.iter().map(|(key, pair)| (Arc::clone(key), pair.clone())).collect()
+        self.iter().map(|(key, pair)| (Arc::from(key), pair.clone())).collect()
     }
 
     /// The same, one after the other.
-    pub fn iter(&self) -> impl Iterator<Item = (&Arc<[u8]>, &Pair)> {
-        self.spaces.iter().flat_map(|space| &space.pairs).map(|(key, pair)| (&key.bytes, pair))
+    pub fn iter(&self) -> impl Iterator<Item = (&[u8], &Pair)> {
+        self.spaces.iter().flat_map(|space| &space.pairs).map(|(key, pair)| (&*key.bytes, pair))
     }
 
     /// Hash of what is stored, whatever the order in which it came ([`electrode_replica::digest::Digest::contents`]).

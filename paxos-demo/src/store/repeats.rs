@@ -49,8 +49,9 @@ impl<'a> Command<'a> {
             Self::DelMany { keys } | Self::Exists { keys } | Self::MGet { keys } | Self::Watch { keys } => {
                 keys.iter().collect()
             }
+            Self::Clock => Vec::new(),
             Self::MSet { pairs } => pairs.iter().step_by(2).collect(),
-            Self::Many { commands } | Self::IfUnchanged { commands, .. } => {
+            Self::Many { commands } | Self::IfUnchanged { commands, .. } | Self::Commit { commands, .. } => {
                 let commands = commands.iter().filter_map(|command| Command::parse(command).ok());
                 commands.map(|command| command.keys()).collect::<Option<Vec<_>>>()?.concat()
             }

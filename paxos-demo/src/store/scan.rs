@@ -16,7 +16,7 @@ const COMPARISONS_MAX: usize = 10_000_000;
 
 impl KvStore {
     /// The next place, and the keys from `cursor` to there that are like `pattern`, in `bytes_max` at most.
-    pub(super) fn scan(
+    pub(crate) fn scan(
         &self,
         database: u8,
         cursor: u64,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use electrode_replica::digest::Chain;
 use imbl::OrdMap;
+use inline_array::InlineArray;
 
 use super::key::{Key, Name};
 use super::pairs::{PAIR_OVERHEAD_BYTES, Pair};
@@ -20,7 +21,7 @@ pub(super) struct Space {
     /// Hash of all pairs, whatever the order in which they came.
     pub contents: u64,
     /// Keys that have a deadline, by deadline. Follows from `pairs`.
-    pub deadlines: BTreeSet<(u64, Arc<[u8]>)>,
+    pub deadlines: BTreeSet<(u64, InlineArray)>,
     /// How many of them are due and not dropped yet. Follows from `deadlines` and the clock.
     pub due: usize,
     /// Follows from `pairs`.
@@ -36,17 +37,17 @@ impl Space {
     /// The next deadline that comes.
     pub fn next_deadline(&self, clock_ms: u64) -> Option<u64> {
         let (last, _) = self.deadlines.last()?;
-        let after = (clock_ms.saturating_add(1), Arc::default());
+        let after = (clock_ms.saturating_add(1), InlineArray::default());
         (*last > clock_ms).then(|| self.deadlines.range(after..).next().map(|(at, _)| *at))?
     }
 
     /// The clock went on; returns the keys that are due since then.
-    pub fn advance(&mut self, before: u64, now: u64) -> Vec<Arc<[u8]>> {
+    pub fn advance(&mut self, before: u64, now: u64) -> Vec<InlineArray> {
         if self.deadlines.last().is_none_or(|(last, _)| *last <= before) {
             return Vec::new();
         }
-        let after = |ms: u64| (ms.saturating_add(1), Arc::default());
-        let due = self.deadlines.range(after(before)..after(now)).map(|(_, key)| Arc::clone(key));
+        let after = |ms: u64| (ms.saturating_add(1), InlineArray::default());
+        let due = self.deadlines.range(after(before)..after(now)).map(|(_, key)| key.clone());
         let due: Vec<_> = due.collect();
         self.due += due.len();
         due
@@ -108,21 +109,21 @@ impl Space {
     fn reindex(&mut self, name: Name<'_>, old: Option<u64>, new: Option<u64>, clock_ms: u64) {
         if old != new {
             let (key, _) = self.pairs.get_key_value(&name).expect("it is there");
-            let key = Arc::clone(&key.bytes);
+            let key = key.bytes.clone();
             self.unindex(&key, old, clock_ms);
             self.index(&key, new, clock_ms);
         }
     }
 
-    fn index(&mut self, key: &Arc<[u8]>, deadline_ms: Option<u64>, clock_ms: u64) {
+    fn index(&mut self, key: &InlineArray, deadline_ms: Option<u64>, clock_ms: u64) {
         let Some(at) = deadline_ms else { return };
-        self.deadlines.insert((at, Arc::clone(key)));
+        self.deadlines.insert((at, key.clone()));
         self.due += usize::from(at <= clock_ms);
     }
 
-    fn unindex(&mut self, key: &Arc<[u8]>, deadline_ms: Option<u64>, clock_ms: u64) {
+    fn unindex(&mut self, key: &InlineArray, deadline_ms: Option<u64>, clock_ms: u64) {
         let Some(at) = deadline_ms else { return };
-        self.deadlines.remove(&(at, Arc::clone(key)));
+        self.deadlines.remove(&(at, key.clone()));
         self.due -= usize::from(at <= clock_ms);
     }
 }

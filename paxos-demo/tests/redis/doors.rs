@@ -103,6 +103,7 @@ fn no_end_of_a_reply_is_kept_back() {
             clients_max: 1,
             served: Default::default(),
             commands: Default::default(),
+            errors: Default::default(),
             said: Default::default(),
             started: Instant::now(),
             replica: 0,

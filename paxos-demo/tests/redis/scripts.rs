@@ -5,10 +5,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use super::{Redis, clients, cluster, spec, start};
 
 /// Gives a lock back if it is still one's own.
-const RELEASE: &str =
+pub const RELEASE: &str =
     "if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('del', KEYS[1]) end return 0";
 /// At most so many within a time.
-const LIMIT: &str = "local n = redis.call('incr', KEYS[1])
+pub const LIMIT: &str = "local n = redis.call('incr', KEYS[1])
     if n == 1 then redis.call('pexpire', KEYS[1], ARGV[2]) end
     if n > tonumber(ARGV[1]) then return redis.call('pttl', KEYS[1]) end
     return 0";
@@ -54,12 +54,14 @@ fn what_scripts_cannot_do_is_said() {
     ] {
         assert_eq!(client.call(words), said, "{words:?}");
     }
-    let many = "for i = 1, 100 do redis.call('set', KEYS[1], i) end";
-    assert!(eval(&mut client, many, "k", &[]).contains("at most 78 times"));
+    let endless = "redis.call('set', KEYS[1], 1) return ('a'):rep(50):find(('a*'):rep(50) .. 'b')";
+    assert!(eval(&mut client, endless, "k", &[]).ends_with("nothing was applied"));
     assert_eq!(client.call(&["GET", "k"]), "(nil)", "all of a script or nothing");
-    assert_eq!(client.call(&["MULTI"]), "+OK");
-    assert!(client.call(&["SCRIPT", "LOAD", "return 1"]).contains("inside MULTI"));
-    assert!(client.call(&["EXEC"]).starts_with("-EXECABORT"));
+    let reads = "#!lua flags=no-writes\nreturn redis.call('del', KEYS[1])";
+    assert!(eval(&mut client, reads, "k", &[]).contains("read-only scripts"));
+    let hash = client.call(&["SCRIPT", "LOAD", "return redis.call('del', 'k')"]);
+    assert!(client.call(&["EVALSHA_RO", &hash, "0"]).contains("read-only scripts"));
+    assert!(client.call(&["INFO", "errorstats"]).contains("errorstat_ERR:count=7"));
 }
 
 /// What EXEC answers, after these commands.
@@ -118,9 +120,37 @@ fn transactions_have_scripts_and_what_runs_as_one() {
     assert_eq!(exec(&mut client, &[&["GETDEL", "watched"]]), ["*-1"]);
     assert_eq!(other.call(&["GET", "watched"]), "b");
 
-    let all = exec(&mut client, &[&["SET", "k", "v"], &["FLUSHALL"], &["GETDEL", "k"]]);
-    assert!(all[0].starts_with("-EXECABORT nothing was applied"), "{all:?}");
-    assert_eq!((client.call(&["GET", "k"]), client.call(&["DBSIZE"])), ("(nil)".into(), ":2".into()));
+    let all = exec(
+        &mut client,
+        &[&["DBSIZE"], &["FLUSHALL"], &["SET", "k", "v"], &["RANDOMKEY"], &["SCRIPT", "FLUSH"]],
+    );
+    assert_eq!(all, [":2", "+OK", "+OK", "k", "+OK"]);
+    assert_eq!((other.call(&["GET", "k"]), other.call(&["DBSIZE"])), ("v".into(), ":1".into()));
+}
+
+/// As the pipelines of redis-py are, unless it is told otherwise.
+#[test]
+fn a_transaction_may_be_longer_than_an_op_answers() {
+    let cluster = cluster();
+    let [_, mut client, mut other] = clients(&cluster);
+    let keys: Vec<String> = (0..2000).map(|number| format!("key{number}")).collect();
+    for (command, rest, said) in [("SETEX", &["600", "5"][..], "+OK"), ("INCR", &[], ":6"), ("GET", &[], "6")]
+    {
+        let lines: Vec<_> = keys.iter().map(|key| [&[command, key], rest].concat()).collect();
+        assert_eq!(
+            exec(&mut client, &lines.iter().map(Vec::as_slice).collect::<Vec<_>>()),
+            vec![said; keys.len()]
+        );
+    }
+    assert_eq!(other.call(&["PERSIST", "key1999"]), ":1");
+    let clear = "for _, key in ipairs(redis.call('keys', 'key1*')) do redis.call('del', key) end return redis.call('dbsize')";
+    assert_eq!((client.call(&["EVAL", clear, "0"]), other.call(&["DBSIZE"])), (":889".into(), ":889".into()));
+
+    for length in (900..1100).step_by(10) {
+        let value = "s".repeat(length);
+        assert_eq!(exec(&mut client, &[&["SET", "session", &value], &["GET", "session"]]), ["+OK", &value]);
+        assert_eq!(exec(&mut client, &[&["GET", "session"], &["DEL", "session"]]), [&value, ":1"]);
+    }
 }
 
 /// Each adds one to a number that all of them change, and notes in a second key what it did: nothing is lost, doubled or half done.
@@ -218,8 +248,8 @@ fn scripts_take_what_values_may_be() {
     }
     assert_eq!(eval(&mut client, "return #redis.call('getset', KEYS[1], 'new')", "a", &[]), ":600000");
     assert_eq!(client.call(&["GET", "a"]), "new");
-    let twice = "redis.call('set', KEYS[1], ARGV[1]) redis.call('set', KEYS[1], ARGV[1])";
-    assert!(eval(&mut client, twice, "a", &[&long]).contains("no more here than one request"));
+    let twice = "redis.call('set', KEYS[1], ARGV[1]) redis.call('set', 'b', ARGV[1])";
+    assert!(eval(&mut client, twice, "a", &[&long]).contains("may write"));
     assert_eq!(client.call(&["GET", "a"]), "new");
 
     let pairs: Vec<String> = (0..400).map(|number| format!("key{}", number / 2)).collect();

@@ -26,7 +26,10 @@ fn what_is_too_long_leaves_its_neighbours_alone() {
 fn a_transaction_is_one_op() {
     let cluster = cluster();
     let [mut client, mut other, _] = clients(&cluster);
-    let ops = || cluster.statuses(common::PATIENCE).unwrap()[0].as_ref().unwrap().replica.last_op.0;
+    // Not those that do nothing but prove a read.
+    let ops = || {
+        cluster.statuses(common::PATIENCE).unwrap()[0].as_ref().unwrap().replica.counters.requests_accepted
+    };
     assert_eq!(client.call(&["SET", "a", "1"]), "+OK");
     let before = ops();
     client.send(b"MULTI\r\nINCR a\r\nPING\r\nGET a\r\nEXPIRE a 100\r\nEXEC\r\n");
@@ -52,6 +55,13 @@ fn a_transaction_is_one_op() {
         assert!(reply.starts_with(begin), "{replies:?}");
     }
     assert_eq!(replies[8..], ["-ERR MULTI calls can not be nested", "*0"]);
+
+    for wrong in [&["INCRBY", "a", "x"][..], &["GET"], &["GETDEL"], &["WATCH"], &["HSET", "a", "b", "c"]] {
+        assert_eq!([client.call(&["MULTI"]), client.call(&["SET", "a", "9"])], ["+OK", queued]);
+        assert!(client.call(wrong).starts_with("-ERR"), "{wrong:?}");
+        assert!(client.call(&["EXEC"]).starts_with("-EXECABORT"), "{wrong:?}");
+    }
+    assert_eq!(other.call(&["GET", "a"]), "2");
 }
 
 /// A page in a browser can have it send a request like this to any port of the machine that it runs on.

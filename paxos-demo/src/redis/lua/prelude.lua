@@ -1,28 +1,97 @@
--- What scripts find there. `ask` answers a command, with a table that has `err` if it failed; the other functions return a text as their
--- second value if they did.
-local ask, sha1hex, encode, decode, null, random, randomseed = ...
+-- What every script finds. `native` is `call` of library.rs; what is seldom used comes from extras.lua when it is.
+local native, null = ...
+local pcall, error, type, tostring, select, setmetatable = pcall, error, type, tostring, select, setmetatable
+local G, string, floor = _G, string, math.floor
+
+local function checked(problem, ...)
+    if problem then error(problem, 0) end
+    return ...
+end
+local function ask(...) return checked(native(...)) end
+
+-- Each run has an interpreter of its own, so this guards nothing: it shows mistakes, as Redis does.
+local function refuse() error('Attempt to modify a readonly table', 2) end
+local sealed = setmetatable({}, { __newindex = refuse })
+local function readonly(from, face)
+    return setmetatable(face or {}, { __index = from, __newindex = refuse, __metatable = sealed })
+end
+
+local extras
+local function extra(name)
+    extras = extras or ask('extras')(ask, readonly, null)
+    return extras[name]
+end
+
+-- Lua's own patterns cannot be interrupted.
+for _, name in ipairs({ 'find', 'match', 'gmatch', 'gsub' }) do
+    string[name] = function(...) return extra('string')[name](...) end
+end
+string.gfind = string.gmatch
+local rep = string.rep
+function string.rep(text, times) return text == '' and '' or rep(text, times) end
+local insert = table.insert
+function table.insert(into, ...)
+    -- Lua would walk from there to the end.
+    if select('#', ...) > 1 and not ((...) + 0 >= -65536 and (...) + 0 < 2 ^ 31) then error('position out of bounds', 2) end
+    return insert(into, ...)
+end
+
+function math.randomseed(seed) ask('randomseed', seed) end
+function math.random(low, high)
+    if not low then return ask('random') end
+    low, high = high and floor(low) or 1, floor(high or low)
+    if low > high then error("bad argument to 'random' (interval is empty)", 2) end
+    return low + floor(ask('random') * (high - low + 1))
+end
+
+local resp = 2
+local function command(...)
+    local reply = ask('command', { ... }, select('#', ...))
+    if reply or resp == 2 then return reply end
+    return nil
+end
 
 -- Nothing that reaches this process, and nothing whose run cannot be ended from outside.
-for _, name in ipairs({
-    'dofile', 'load', 'loadfile', 'loadstring', 'print', 'collectgarbage', 'coroutine', 'newproxy',
-}) do
-    _G[name] = nil
+dofile, load, loadfile, print, collectgarbage, coroutine, newproxy = nil
+local globals = {}
+for name, value in pairs(G) do globals[name], G[name] = value, nil end
+
+globals.redis = readonly({
+    pcall = command,
+    call = function(...)
+        local reply = command(...)
+        if type(reply) == 'table' and reply.err then error(reply, 0) end
+        return reply
+    end,
+    error_reply = function(text)
+        if text:sub(1, 1) == '-' then text = text:sub(2) end
+        return { err = text == '' and 'ERR' or text }
+    end,
+    status_reply = function(text) return { ok = text } end,
+    sha1hex = function(...)
+        if select('#', ...) ~= 1 then error('wrong number of arguments', 2) end
+        return ask('sha1hex', ...)
+    end,
+    log = function() end,
+    replicate_commands = function() return true end,
+    setresp = function(version) resp = version end,
+    LOG_DEBUG = 0, LOG_VERBOSE = 1, LOG_NOTICE = 2, LOG_WARNING = 3,
+    REDIS_VERSION = '7.0.0', REDIS_VERSION_NUM = 0x070000,
+})
+globals.os = { clock = function() return ask('clock') end }
+
+function globals.loadstring(source)
+    local problem, compiled = native('compile', source)
+    return compiled, problem
 end
-string.dump = nil
 
-local pcall, error, type, tostring = pcall, error, type, tostring
-
-local function checked(run)
-    return function(...)
-        local result, problem = run(...)
-        if problem then error(problem, 0) end
-        return result
-    end
+function globals.setmetatable(of, meta)
+    if globals.getmetatable(of) == sealed then refuse() end
+    return setmetatable(of, meta)
 end
 
-math.random, math.randomseed = checked(random), randomseed
-
-function xpcall(run, told)
+-- A handler of Lua's own would run where it cannot be interrupted.
+function globals.xpcall(run, told)
     local function pass(done, ...)
         if done then return done, ... end
         return done, told(...)
@@ -30,25 +99,15 @@ function xpcall(run, told)
     return pass(pcall(run))
 end
 
-cjson = { encode = checked(encode), decode = checked(decode), null = null }
-redis = {
-    pcall = ask,
-    call = function(...)
-        local reply = ask(...)
-        if type(reply) == 'table' and reply.err then error(reply, 0) end
-        return reply
+readonly(setmetatable(globals, {
+    __index = function(_, name)
+        return extra(name) or error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
     end,
-    error_reply = function(text) return { err = text } end,
-    status_reply = function(text) return { ok = text } end,
-    sha1hex = sha1hex,
-    log = function() end,
-    replicate_commands = function() return true end,
-    setresp = function() end,
-    LOG_DEBUG = 0, LOG_VERBOSE = 1, LOG_NOTICE = 2, LOG_WARNING = 3,
-}
+}), G)
 
+-- Returns the script's result, and whether it ended for lack of memory.
 return function(script)
     local done, result = pcall(script)
     if done or type(result) == 'table' and result.err then return result end
-    return { err = 'ERR ' .. tostring(result) }
+    return { err = 'ERR ' .. tostring(result) }, result == 'not enough memory'
 end

@@ -1,16 +1,16 @@
-//! Values of Lua as words of commands, replies and JSON, and back.
+//! Values of Lua as words of commands and as replies, and back.
 
-use mlua::serde::SerializeOptions;
-use mlua::{Lua, LuaSerdeExt, LuaString, Table, Value};
+use mlua::{Lua, LuaString, Table, Value};
 
+use crate::redis::command::Refusal;
 use crate::redis::wire::Reply;
 
 /// What a script may answer, as much as one read returns; and the longest JSON.
-const TEXT_BYTES_MAX: usize = 2 << 20;
+pub const TEXT_BYTES_MAX: usize = 2 << 20;
 /// What an item takes of it, besides its text.
 const ITEM_BYTES: usize = 64;
 /// Tables within tables.
-const DEPTH_MAX: usize = 100;
+pub const DEPTH_MAX: usize = 100;
 
 /// An argument of a command, as Redis writes it.
 pub fn word(value: &Value) -> Option<Vec<u8>> {
@@ -59,18 +59,22 @@ pub fn to_lua(lua: &Lua, reply: &Reply) -> mlua::Result<Value> {
 }
 
 /// What a script returned, as its client is told.
-pub fn from_lua(value: &Value) -> Reply {
-    let mut room = TEXT_BYTES_MAX;
-    reply(value, 0, &mut room).unwrap_or_else(Reply::Error)
+pub fn from_lua(value: &Value) -> Result<Reply, Refusal> {
+    reply(value, 0, &mut { TEXT_BYTES_MAX })
 }
 
-fn reply(value: &Value, depth: usize, room: &mut usize) -> Result<Reply, String> {
-    let length = if let Value::String(text) = value { text.as_bytes().len() } else { 0 };
-    *room = room.checked_sub(ITEM_BYTES + length).ok_or_else(|| {
-        format!(
-            "ERR a script answers at most {TEXT_BYTES_MAX} bytes here, and {ITEM_BYTES} count for each item"
-        )
-    })?;
+fn take(bytes: usize, room: &mut usize) -> Result<(), Refusal> {
+    let too_long = || {
+        Refusal::beyond(format_args!(
+            "answer {TEXT_BYTES_MAX} bytes a script ({ITEM_BYTES} count for each item)"
+        ))
+    };
+    *room = room.checked_sub(bytes).ok_or_else(too_long)?;
+    Ok(())
+}
+
+fn reply(value: &Value, depth: usize, room: &mut usize) -> Result<Reply, Refusal> {
+    take(ITEM_BYTES + value.as_string().map_or(0, |text| text.as_bytes().len()), room)?;
     Ok(match value {
         Value::String(text) => Reply::Bulk(text.as_bytes().to_vec()),
         Value::Integer(number) => Reply::Integer(*number),
@@ -81,109 +85,40 @@ fn reply(value: &Value, depth: usize, room: &mut usize) -> Result<Reply, String>
     })
 }
 
-/// An error, a status, or what comes before the first nil.
-fn from_table(table: &Table, depth: usize, room: &mut usize) -> Result<Reply, String> {
-    let said = |name: &str| {
-        let text = table.raw_get::<Option<LuaString>>(name).ok().flatten()?;
-        Some(text.to_string_lossy().replace(['\r', '\n'], " "))
-    };
+/// An error, a status, a type of RESP3 as RESP2 has it, or what comes before the first nil.
+fn from_table(table: &Table, depth: usize, room: &mut usize) -> Result<Reply, Refusal> {
     if depth > DEPTH_MAX {
-        return Err("ERR reached lua stack limit".into());
+        return Ok(Reply::Error("ERR reached lua stack limit".into()));
     }
-    if let Some(text) = said("err") {
-        return Ok(Reply::Error(text));
+    for name in ["err", "ok", "double", "big_number"] {
+        let Ok(Some(text)) = table.raw_get::<Option<LuaString>>(name) else { continue };
+        take(text.as_bytes().len(), room)?;
+        let text = text.to_string_lossy().replace(['\r', '\n'], " ");
+        return Ok(match name {
+            "err" => Reply::Error(text),
+            "ok" => Reply::Status(text),
+            _ => Reply::Bulk(text.into_bytes()),
+        });
     }
-    match said("ok") {
-        Some(text) if text == "OK" => Ok(Reply::Simple("OK")),
-        Some(text) => Ok(Reply::Status(text)),
-        None => {
-            let items = (1..).map_while(|at| table.raw_get::<Value>(at).ok().filter(|value| !value.is_nil()));
-            items.map(|value| reply(&value, depth + 1, room)).collect::<Result<_, _>>().map(Reply::Array)
-        }
+    let mut array = |items: &mut dyn Iterator<Item = Value>| {
+        items.map(|value| reply(&value, depth + 1, room)).collect::<Result<_, _>>().map(Reply::Array)
+    };
+    match ["map", "set"].map(|name| table.raw_get::<Table>(name).ok()) {
+        [Some(map), _] => array(&mut map.pairs().flatten().flat_map(|(key, value)| [key, value])),
+        [_, Some(set)] => array(&mut set.pairs::<_, Value>().flatten().map(|(key, _)| key)),
+        _ => array(&mut table.sequence_values().flatten()),
     }
 }
 
-/// A text of JSON, or what is wrong with it.
-pub fn decode(lua: &Lua, text: &LuaString) -> Result<Value, String> {
-    if text.as_bytes().len() > TEXT_BYTES_MAX {
-        return Err(format!("JSON is at most {TEXT_BYTES_MAX} bytes long here"));
-    }
-    let value: serde_json::Value =
-        serde_json::from_slice(&text.as_bytes()).map_err(|error| format!("invalid JSON: {error}"))?;
-    let options = SerializeOptions::new().set_array_metatable(false);
-    lua.to_value_with(&value, options).map_err(|error| error.to_string())
-}
-
-/// A value as JSON, or what is wrong with it.
-pub fn encode(value: &Value) -> Result<Vec<u8>, String> {
-    let mut json = Vec::new();
-    write(value, 0, &mut json)?;
-    Ok(json)
-}
-
-fn write(value: &Value, depth: usize, json: &mut Vec<u8>) -> Result<(), String> {
-    if json.len() > TEXT_BYTES_MAX {
-        return Err(format!("JSON is at most {TEXT_BYTES_MAX} bytes long here"));
-    }
-    match value {
-        Value::Nil => json.extend(b"null"),
-        Value::LightUserData(null) if null.0.is_null() => json.extend(b"null"),
-        Value::Boolean(true) => json.extend(b"true"),
-        Value::Boolean(false) => json.extend(b"false"),
-        Value::Integer(number) => json.extend(number.to_string().bytes()),
-        Value::Number(number) if number.is_finite() => json.extend(fourteen_digits(*number).bytes()),
-        Value::Number(_) => return Err("Cannot serialise number: must not be NaN or Inf".into()),
-        Value::String(text) => write_string(&text.as_bytes(), json),
-        Value::Table(_) if depth > DEPTH_MAX => {
-            return Err(format!("Cannot serialise, excessive depth ({depth})"));
-        }
-        Value::Table(table) => write_table(table, depth, json)?,
-        other => return Err(format!("Cannot serialise {}: type not supported", other.type_name())),
-    }
-    Ok(())
-}
-
-/// An array if it has nothing but places from 1 on, and an object otherwise.
-fn write_table(table: &Table, depth: usize, json: &mut Vec<u8>) -> Result<(), String> {
-    let (mut count, mut last) = (0_usize, Some(0));
-    for pair in table.pairs::<Value, Value>() {
-        let (key, _) = pair.map_err(|error| error.to_string())?;
+/// How many items a table has, and its last place if all of its keys are places from 1 on.
+pub fn places(table: &Table) -> mlua::Result<(usize, Option<usize>)> {
+    let (mut count, mut last) = (0, Some(0));
+    table.for_each(|key, _: Value| {
         count += 1;
         last = last.and_then(|last: usize| Some(last.max(place(&key)?)));
-    }
-    let mut separator = None;
-    let mut separate = |json: &mut Vec<u8>| json.extend(separator.replace(b','));
-    if let Some(last) = last.filter(|last| *last > 0) {
-        if last > 10 && last / 2 > count {
-            return Err("Cannot serialise table: excessively sparse array".into());
-        }
-        json.push(b'[');
-        for at in 1..=last {
-            separate(json);
-            let item: Value = table.raw_get(at).map_err(|error| error.to_string())?;
-            write(&item, depth + 1, json)?;
-        }
-        json.push(b']');
-        return Ok(());
-    }
-    json.push(b'{');
-    for pair in table.pairs::<Value, Value>() {
-        let (key, item) = pair.map_err(|error| error.to_string())?;
-        separate(json);
-        match &key {
-            Value::String(key) => write_string(&key.as_bytes(), json),
-            Value::Integer(_) | Value::Number(_) => {
-                json.push(b'"');
-                write(&key, depth + 1, json)?;
-                json.push(b'"');
-            }
-            _ => return Err("Cannot serialise table: table key must be a number or string".into()),
-        }
-        json.push(b':');
-        write(&item, depth + 1, json)?;
-    }
-    json.push(b'}');
-    Ok(())
+        Ok(())
+    })?;
+    Ok((count, last))
 }
 
 fn place(key: &Value) -> Option<usize> {
@@ -193,91 +128,5 @@ fn place(key: &Value) -> Option<usize> {
             Some(number as usize)
         }
         _ => None,
-    }
-}
-
-/// Bytes that are no UTF-8 stay what they are, as scripts compare them.
-fn write_string(text: &[u8], json: &mut Vec<u8>) {
-    json.push(b'"');
-    for &byte in text {
-        match byte {
-            b'"' | b'\\' | b'/' => json.extend([b'\\', byte]),
-            8 => json.extend(b"\\b"),
-            b'\t' => json.extend(b"\\t"),
-            b'\n' => json.extend(b"\\n"),
-            12 => json.extend(b"\\f"),
-            b'\r' => json.extend(b"\\r"),
-            0..32 | 127 => json.extend(format!("\\u{byte:04x}").bytes()),
-            _ => json.push(byte),
-        }
-    }
-    json.push(b'"');
-}
-
-/// A number as C's `%.14g` has it.
-fn fourteen_digits(number: f64) -> String {
-    let trimmed = |text: &str| match text.contains('.') {
-        true => text.trim_end_matches('0').trim_end_matches('.').to_owned(),
-        false => text.to_owned(),
-    };
-    let scientific = format!("{number:.13e}");
-    let (digits, exponent) = scientific.split_once('e').unwrap_or((&scientific, "0"));
-    let exponent: i32 = exponent.parse().unwrap_or(0);
-    match exponent {
-        -4..14 => trimmed(&format!("{number:.*}", (13 - exponent) as usize)),
-        _ => format!("{}e{}{:02}", trimmed(digits), if exponent < 0 { '-' } else { '+' }, exponent.abs()),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn numbers_are_written_as_scripts_expect() {
-        for (number, json) in [
-            (0.0, "0"),
-            (-3.0, "-3"),
-            (0.1, "0.1"),
-            (1.0 / 3.0, "0.33333333333333"),
-            (1_700_000_000.25, "1700000000.25"),
-            (1e14, "1e+14"),
-            (99_999_999_999_999.0, "99999999999999"),
-            (1.5e-7, "1.5e-07"),
-        ] {
-            assert_eq!(fourteen_digits(number), json);
-        }
-        let words = [(1e15, "1000000000000000"), (0.1, "0.1"), (-0.5, "-0.5")];
-        for (number, text) in words {
-            assert_eq!(word(&Value::Number(number)).unwrap(), text.as_bytes());
-        }
-    }
-
-    #[test]
-    fn json_is_what_cjson_makes_of_it() {
-        let lua = Lua::new();
-        for (source, json) in [
-            ("{1, 2, 'x'}", r#"[1,2,"x"]"#),
-            ("{1, nil, 3}", "[1,null,3]"),
-            ("{}", "{}"),
-            ("{1, a = 2}", r#"{"1":1,"a":2}"#),
-            ("{a = {b = {true, false}}}", r#"{"a":{"b":[true,false]}}"#),
-            ("'/\\n\\1\\200'", "\"\\/\\n\\u0001\u{fffd}\""),
-            ("(function() local t = {1} return {t, t} end)()", "[[1],[1]]"),
-        ] {
-            let value: Value = lua.load(source).eval().unwrap();
-            assert_eq!(String::from_utf8_lossy(&encode(&value).unwrap()), json, "{source}");
-        }
-        for (source, said) in [
-            ("(function() local t = {} t[1] = t return t end)()", "excessive depth"),
-            ("(function() local t = {} for _ = 1, 60 do t = {t, t} end return t end)()", "at most"),
-            ("{[100000000] = 1}", "sparse"),
-            ("{print}", "type not supported"),
-            ("{0 / 0}", "NaN"),
-        ] {
-            let value: Value = lua.load(source).eval().unwrap();
-            let error = encode(&value).unwrap_err();
-            assert!(error.contains(said), "{source}: {error}");
-        }
     }
 }

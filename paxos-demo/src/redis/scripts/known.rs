@@ -44,6 +44,12 @@ impl Scripts {
         (hash, source)
     }
 
+    /// How many there are, and what they take.
+    pub fn size(&self) -> (usize, usize) {
+        let known = self.known();
+        (known.order.len(), known.bytes)
+    }
+
     /// Forgets all of them.
     pub fn forget(&self) {
         *self.known() = Known::default();

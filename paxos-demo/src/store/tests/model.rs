@@ -282,6 +282,8 @@ proptest! {
             Command::Append { key, value },
             Command::Expire { key, ms: -1, absolute: true, condition: Some(ExpiryCondition::Later) },
             Command::Persist { key },
+Command::Clock,
+Command::Commit { watched: &[7; 16], commands: Strings::new(&[b"\x03\0\0\0\0\0"]) },
             Command::DbSize,
             Command::Many { commands: Strings::new(&[b"\x0e\0\0\0\0\0", b"\x01\0\0\0\0\0"]) },
             Command::Watch { keys: Strings::new(&keys) },
@@ -296,7 +298,7 @@ proptest! {
 
     #[test]
     fn hostile_bytes_never_panic(
-        operation in 0u8..19, flags in 0u8..32, n in 0u32..6,
+        operation in 0u8..23, flags in 0u8..32, n in 0u32..6,
         tail in proptest::collection::vec(prop_oneof![Just(0), any::<u8>()], 0..40),
     ) {
         let mut bytes = vec![operation, flags];

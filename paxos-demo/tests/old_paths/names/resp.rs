@@ -52,6 +52,7 @@ pub fn names() {
         clients_max: 1,
         served: Default::default(),
         commands: Default::default(),
+        errors: Default::default(),
         said: Default::default(),
         clients,
         started,

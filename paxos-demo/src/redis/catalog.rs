@@ -1,0 +1,268 @@
+//! Every command that is offered. A new one is a line here: connections, transactions, databases and scripts all go by it, and a test
+//! says if the manual or `tests/redis` does not have it.
+
+use super::command::{Refusal, Shape};
+use super::composed;
+use super::local::{self, Client};
+use super::options::{self, number};
+use super::sandbox::Sandbox;
+use super::wire::Reply;
+use crate::store::{Command as C, Strings};
+
+/// What follows the name of a command.
+pub type Rest<'a> = &'a [&'a [u8]];
+
+/// A command.
+#[derive(Debug)]
+pub struct Entry {
+    /// In lower case.
+    pub name: &'static str,
+    /// How many arguments it takes, at least and at most.
+    arguments: (usize, usize),
+    pub keys: Keys,
+    pub how: How,
+}
+
+/// Which arguments are keys.
+#[derive(Copy, Clone, Debug, PartialEq, Eq)]
+pub enum Keys {
+    No,
+    First,
+    Second,
+    Two,
+    All,
+    /// Each has its value behind it.
+    Pairs,
+}
+
+/// Who executes a command.
+#[derive(Copy, Clone, Debug)]
+pub enum How {
+    /// The group, which has a command for it.
+    Store(for<'a> fn(Rest<'a>) -> Result<(C<'a>, Shape), Refusal>),
+    /// It is made of others, and [rehearsed](super::rehearsal).
+    Composed(fn(&mut Sandbox, Rest<'_>) -> Result<Reply, Refusal>),
+    /// The connection itself.
+    Local(fn(&mut Client, Rest<'_>) -> Result<Reply, Refusal>),
+    /// [`super::keys`].
+    Walk,
+    /// [`super::transaction`].
+    Transaction,
+    /// [`super::scripts`].
+    Script,
+}
+
+const ANY: usize = usize::MAX;
+
+macro_rules! commands {
+    ($($name:literal, $least:literal..=$most:expr, $keys:ident, $how:expr;)*) => {
+        fn named(name: &str) -> Option<&'static Entry> {
+            use How::*;
+            match name {
+                $($name => Some(&const { Entry { name: $name, arguments: ($least, $most), keys: Keys::$keys, how: $how } }),)*
+                _ => None,
+            }
+        }
+
+        #[cfg(test)]
+        const NAMES: &[&str] = &[$($name),*];
+    };
+}
+
+commands! {
+    "get", 1..=1, First, Store(|a| Ok((C::Get { key: a[0] }, Shape::Bulk)));
+    "set", 2..=ANY, First, Store(|a| options::set_command(a[0], a[1], &a[2..]));
+    "setnx", 2..=2, First, Store(|a| Ok((options::set_command(a[0], a[1], &[b"NX"])?.0, Shape::Flag)));
+    "setex", 3..=3, First, Store(|a| options::set_for("setex", a, 1000));
+    "psetex", 3..=3, First, Store(|a| options::set_for("psetex", a, 1));
+    "getset", 2..=2, First, Store(|a| options::set_command(a[0], a[1], &[b"GET"]));
+    "getdel", 1..=1, First, Composed(composed::getdel);
+    "getex", 1..=ANY, First, Composed(composed::getex);
+    "append", 2..=2, First, Store(|a| Ok((C::Append { key: a[0], value: a[1] }, Shape::Integer)));
+    "strlen", 1..=1, First, Store(|a| Ok((C::Strlen { key: a[0] }, Shape::Integer)));
+    "getrange", 3..=3, First, Store(|a| Ok((C::Get { key: a[0] }, Shape::Range(number(a[1])?, number(a[2])?))));
+    "setrange", 3..=3, First, Composed(composed::setrange);
+    "mget", 1..=ANY, All, Store(|a| Ok((C::MGet { keys: Strings::new(a) }, Shape::Array)));
+    "mset", 2..=ANY, Pairs, Store(|a| Ok((C::MSet { pairs: Strings::new(a) }, Shape::Ok)));
+    "msetnx", 2..=ANY, Pairs, Composed(composed::msetnx);
+
+    "incr", 1..=1, First, Store(|a| Ok((C::IncrBy { key: a[0], delta: 1 }, Shape::Integer)));
+    "decr", 1..=1, First, Store(|a| Ok((C::IncrBy { key: a[0], delta: -1 }, Shape::Integer)));
+    "incrby", 2..=2, First, Store(|a| Ok((C::IncrBy { key: a[0], delta: number(a[1])? }, Shape::Integer)));
+    "decrby", 2..=2, First, Store(|a| Ok((C::IncrBy { key: a[0], delta: options::negated(a[1])? }, Shape::Integer)));
+    "incrbyfloat", 2..=2, First, Composed(composed::incrbyfloat);
+
+    "del", 1..=ANY, All, Store(options::delete);
+    "unlink", 1..=ANY, All, Store(options::delete);
+    "exists", 1..=ANY, All, Store(|a| Ok((C::Exists { keys: Strings::new(a) }, Shape::Integer)));
+    "touch", 1..=ANY, All, Store(|a| Ok((C::Exists { keys: Strings::new(a) }, Shape::Integer)));
+    "type", 1..=1, First, Store(|a| Ok((C::Exists { keys: Strings::new(a) }, Shape::Type)));
+    "rename", 2..=2, Two, Composed(composed::rename);
+    "renamenx", 2..=2, Two, Composed(composed::renamenx);
+    "copy", 2..=ANY, Two, Composed(composed::copy);
+    "memory", 1..=ANY, Second, Composed(composed::memory);
+
+    "scan", 1..=ANY, No, Store(|a| Ok((options::scan(a[0], &a[1..])?, Shape::Keys)));
+    "keys", 1..=1, No, Walk;
+    "randomkey", 0..=0, No, Walk;
+    "dbsize", 0..=0, No, Store(|_| Ok((C::DbSize, Shape::Integer)));
+    "flushdb", 0..=ANY, No, Store(|a| options::flush(Some(0), a));
+    "flushall", 0..=ANY, No, Store(|a| options::flush(None, a));
+
+    "expire", 2..=ANY, First, Store(|a| options::expire_command("expire", a));
+    "pexpire", 2..=ANY, First, Store(|a| options::expire_command("pexpire", a));
+    "expireat", 2..=ANY, First, Store(|a| options::expire_command("expireat", a));
+    "pexpireat", 2..=ANY, First, Store(|a| options::expire_command("pexpireat", a));
+    "persist", 1..=1, First, Store(|a| Ok((C::Persist { key: a[0] }, Shape::Integer)));
+    "ttl", 1..=1, First, Store(|a| Ok((C::Ttl { key: a[0] }, Shape::Seconds)));
+    "pttl", 1..=1, First, Store(|a| Ok((C::Ttl { key: a[0] }, Shape::Integer)));
+    "expiretime", 1..=1, First, Store(|a| Ok((C::ExpireTime { key: a[0] }, Shape::Seconds)));
+    "pexpiretime", 1..=1, First, Store(|a| Ok((C::ExpireTime { key: a[0] }, Shape::Integer)));
+
+    "multi", 0..=0, No, Transaction;
+    "exec", 0..=0, No, Transaction;
+    "discard", 0..=0, No, Transaction;
+    "watch", 1..=ANY, All, Transaction;
+    "unwatch", 0..=0, No, Transaction;
+
+    "eval", 2..=ANY, No, Script;
+    "evalsha", 2..=ANY, No, Script;
+    "eval_ro", 2..=ANY, No, Script;
+    "evalsha_ro", 2..=ANY, No, Script;
+    "script", 1..=ANY, No, Script;
+
+    "ping", 0..=1, No, Local(|client, a| client.ping(a));
+    "echo", 1..=1, No, Local(|_, a| Ok(Reply::Bulk(a[0].to_vec())));
+    "time", 0..=0, No, Local(|_, _| Ok(local::time_of_day()));
+    "role", 0..=0, No, Local(|client, _| Ok(client.role()));
+    "info", 0..=ANY, No, Local(|client, a| Ok(client.info(a)));
+    "hello", 0..=ANY, No, Local(Client::hello);
+    "auth", 1..=2, No, Local(Client::auth);
+    "select", 1..=1, No, Local(Client::select);
+    "client", 1..=ANY, No, Local(Client::client);
+    "config", 1..=ANY, No, Local(|client, a| client.config(a));
+    "command", 0..=ANY, No, Local(|_, a| local::command(a));
+    "readonly", 0..=0, No, Local(|_, _| Ok(Reply::OK));
+    "readwrite", 0..=0, No, Local(|_, _| Ok(Reply::OK));
+    "reset", 0..=0, No, Local(|client, _| Ok(client.reset()));
+    "quit", 0..=ANY, No, Local(|_, _| Ok(Reply::OK));
+}
+
+/// What Redis has besides strings, and its commands.
+const LEFT_OUT: [(&str, &str); 6] = [
+    (
+        "lists",
+        "lpush rpush lpushx rpushx lpop rpop llen lrange lindex lset linsert lrem ltrim lpos lmove lmpop rpoplpush blpop brpop blmove \
+         blmpop brpoplpush sort",
+    ),
+    (
+        "hashes",
+        "hset hsetnx hmset hget hmget hgetall hdel hexists hlen hkeys hvals hincrby hincrbyfloat hstrlen hscan hrandfield hexpire httl",
+    ),
+    (
+        "sets",
+        "sadd srem smembers sismember smismember scard spop srandmember smove sscan sinter sintercard sinterstore sunion sunionstore \
+         sdiff sdiffstore",
+    ),
+    (
+        "sorted sets",
+        "zadd zrem zcard zcount zscore zmscore zincrby zrank zrevrank zrange zrevrange zrangebyscore zrevrangebyscore zrangebylex \
+         zrangestore zremrangebyscore zremrangebyrank zremrangebylex zpopmin zpopmax zmpop bzpopmin bzpopmax bzmpop zscan zrandmember \
+         zunion zunionstore zinter zinterstore zdiff zdiffstore geoadd geosearch",
+    ),
+    (
+        "streams",
+        "xadd xread xreadgroup xrange xrevrange xlen xdel xtrim xack xgroup xpending xclaim xautoclaim xinfo",
+    ),
+    (
+        "channels (pub/sub)",
+        "publish subscribe unsubscribe psubscribe punsubscribe spublish ssubscribe sunsubscribe pubsub",
+    ),
+];
+
+/// The command of this name, in lower case, if it takes so many arguments.
+pub fn find(name: &str, rest: Rest<'_>) -> Result<&'static Entry, Refusal> {
+    let entry = named(name).ok_or_else(|| unknown(name))?;
+    if entry.takes(rest) { Ok(entry) } else { Err(Refusal::Arity) }
+}
+
+impl Entry {
+    /// Whether it takes so many arguments.
+    pub fn takes(&self, rest: Rest<'_>) -> bool {
+        let (least, most) = self.arguments;
+        (least..=most).contains(&rest.len()) && (self.keys != Keys::Pairs || rest.len().is_multiple_of(2))
+    }
+}
+
+/// Whether a connection answers it by itself.
+pub fn is_local(name: &str) -> bool {
+    named(name).is_some_and(|entry| matches!(entry.how, How::Local(_)))
+}
+
+fn unknown(name: &str) -> Refusal {
+    match LEFT_OUT.iter().find(|(_, names)| names.split(' ').any(|one| one == name)) {
+        Some((what, _)) => Refusal::Said(format!(
+            "ERR unknown command '{name}': {what} are not offered, this store has strings only. For more, put a state machine of your \
+             own on its log (docs/library.md)"
+        )),
+        None => Refusal::Unknown,
+    }
+}
+
+impl Keys {
+    /// Whether the argument at this place is one.
+    pub fn has(self, at: usize) -> bool {
+        match self {
+            Self::No => false,
+            Self::First => at == 0,
+            Self::Second => at == 1,
+            Self::Two => at < 2,
+            Self::All => true,
+            Self::Pairs => at.is_multiple_of(2),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::path::Path;
+
+    #[test]
+    fn every_command_is_in_the_manual_and_in_a_test() {
+        let here = Path::new(env!("CARGO_MANIFEST_DIR"));
+        let manual = std::fs::read_to_string(here.join("../docs/redis.md")).unwrap();
+        let tests = std::fs::read_dir(here.join("tests/redis")).unwrap();
+        let tests: String =
+            tests.filter_map(|file| std::fs::read_to_string(file.unwrap().path()).ok()).collect();
+        for (place, text) in [("docs/redis.md", manual), ("tests/redis", tests)] {
+            let words: Vec<_> = text.split(|c: char| !c.is_ascii_uppercase() && c != '_').collect();
+            let missing: Vec<_> =
+                NAMES.iter().filter(|name| !words.contains(&&*name.to_uppercase())).collect();
+            assert!(missing.is_empty(), "{place} lacks {missing:?}");
+        }
+    }
+
+    #[test]
+    fn every_command_makes_do_with_the_arguments_that_it_takes() {
+        for name in NAMES {
+            let mut forms = 0;
+            for count in 0..7 {
+                let rest = &[&b"1"[..]; 6][..count];
+                let Ok(entry) = find(name, rest) else { continue };
+                forms += 1;
+                let said = Sandbox::default().execute(entry, rest);
+                assert_ne!(said, Err(Refusal::Unknown), "{name} with {count}");
+            }
+            assert!(forms > 0, "{name}");
+        }
+    }
+
+    #[test]
+    fn what_is_left_out_says_so() {
+        for (name, what) in [("hset", "hashes"), ("blmpop", "lists"), ("subscribe", "pub/sub")] {
+            let text = find(name, &[]).unwrap_err().text(name, &[]);
+            assert!(text.starts_with("ERR unknown command") && text.contains(what), "{text}");
+        }
+    }
+}

@@ -1,0 +1,65 @@
+//! How much work scripts may do: counted in steps, so that a script ends alike on every machine.
+
+use std::cell::{Cell, OnceCell};
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use crate::redis::command::Refusal;
+
+/// Instructions of Lua, comparisons of a pattern, and their worth for what commands do.
+const STEPS_MAX: u64 = if cfg!(test) { 2_000_000 } else { 100_000_000 };
+/// One instruction may copy megabytes: for such scripts there is the clock.
+const TIME_MAX: Duration = Duration::from_secs(5);
+
+/// Of all scripts of one rehearsal.
+#[derive(Clone)]
+pub struct Budget(Rc<Spent>);
+
+struct Spent {
+    steps: Cell<u64>,
+    since: Instant,
+    end: OnceCell<Refusal>,
+}
+
+impl Default for Budget {
+    fn default() -> Self {
+        Self(Rc::new(Spent { steps: Cell::new(0), since: Instant::now(), end: OnceCell::new() }))
+    }
+}
+
+impl Budget {
+    /// Counts steps. Once it has failed it always does.
+    pub fn spend(&self, steps: u64) -> Result<(), Refusal> {
+        self.0.steps.set(self.0.steps.get().saturating_add(steps));
+        if self.left() == 0 {
+            self.end(Refusal::beyond(format_args!("take {STEPS_MAX} steps")));
+        } else if self.0.since.elapsed() > TIME_MAX {
+            self.end(Refusal::beyond(format_args!("take {} s", TIME_MAX.as_secs())));
+        }
+        self.0.end.get().cloned().map_or(Ok(()), Err)
+    }
+
+    /// The same within a function that a script has called.
+    pub(super) fn charge(&self, steps: u64) -> mlua::Result<()> {
+        self.spend(steps).map_err(|_| over())
+    }
+
+    pub(super) fn left(&self) -> u64 {
+        STEPS_MAX.saturating_sub(self.0.steps.get())
+    }
+
+    /// Nothing more is done, for this reason, whatever the script catches.
+    pub(super) fn end(&self, reason: Refusal) {
+        self.0.end.get_or_init(|| reason);
+    }
+
+    /// What `os.clock` says: the steps so far, as seconds.
+    pub(super) fn seconds(&self) -> f64 {
+        self.0.steps.get() as f64 / STEPS_MAX as f64 * TIME_MAX.as_secs_f64()
+    }
+}
+
+/// What Lua unwinds with. Clients are told the reason instead.
+pub(super) fn over() -> mlua::Error {
+    mlua::Error::runtime("the script is over")
+}

@@ -1,0 +1,194 @@
+//! Values of Lua as JSON, and back: `cjson`.
+
+use mlua::serde::SerializeOptions;
+use mlua::{Lua, LuaSerdeExt, LuaString, Table, Value};
+
+use super::values::{DEPTH_MAX, TEXT_BYTES_MAX, places};
+
+/// What a script has asked for.
+#[derive(Copy, Clone)]
+pub struct Options {
+    /// Tables within tables.
+    pub depth_max: usize,
+    /// Also what is no number to JSON is written.
+    pub any_number: bool,
+}
+
+fn depth_of(value: &serde_json::Value) -> usize {
+    match value {
+        serde_json::Value::Array(items) => 1 + items.iter().map(depth_of).max().unwrap_or(0),
+        serde_json::Value::Object(items) => 1 + items.values().map(depth_of).max().unwrap_or(0),
+        _ => 0,
+    }
+}
+
+/// A text of JSON, or what is wrong with it.
+pub fn decode(lua: &Lua, text: &LuaString, depth_max: usize) -> Result<Value, String> {
+    if text.as_bytes().len() > TEXT_BYTES_MAX {
+        return Err(format!("JSON is at most {TEXT_BYTES_MAX} bytes long here"));
+    }
+    let value: serde_json::Value =
+        serde_json::from_slice(&text.as_bytes()).map_err(|error| format!("invalid JSON: {error}"))?;
+    if depth_of(&value) > depth_max {
+        return Err("Found too many nested data structures".into());
+    }
+    let options = SerializeOptions::new().set_array_metatable(false);
+    lua.to_value_with(&value, options).map_err(|error| error.to_string())
+}
+
+/// A value as JSON, or what is wrong with it.
+pub fn encode(value: &Value, options: Options) -> Result<Vec<u8>, String> {
+    let mut json = Vec::new();
+    write(value, 0, options, &mut json)?;
+    Ok(json)
+}
+
+fn write(value: &Value, depth: usize, options: Options, json: &mut Vec<u8>) -> Result<(), String> {
+    if json.len() > TEXT_BYTES_MAX {
+        return Err(format!("JSON is at most {TEXT_BYTES_MAX} bytes long here"));
+    }
+    match value {
+        Value::Nil => json.extend(b"null"),
+        Value::LightUserData(null) if null.0.is_null() => json.extend(b"null"),
+        Value::Boolean(true) => json.extend(b"true"),
+        Value::Boolean(false) => json.extend(b"false"),
+        Value::Integer(number) => json.extend(number.to_string().bytes()),
+        Value::Number(number) if number.is_finite() => json.extend(fourteen_digits(*number).bytes()),
+        Value::Number(number) if options.any_number => json.extend(number.to_string().to_lowercase().bytes()),
+        Value::Number(_) => return Err("Cannot serialise number: must not be NaN or Inf".into()),
+        Value::String(text) => write_string(&text.as_bytes(), json),
+        Value::Table(_) if depth >= options.depth_max.min(DEPTH_MAX) => {
+            return Err(format!("Cannot serialise, excessive depth ({depth})"));
+        }
+        Value::Table(table) => write_table(table, depth, options, json)?,
+        other => return Err(format!("Cannot serialise {}: type not supported", other.type_name())),
+    }
+    Ok(())
+}
+
+/// An array if it has nothing but places from 1 on, and an object otherwise.
+fn write_table(table: &Table, depth: usize, options: Options, json: &mut Vec<u8>) -> Result<(), String> {
+    let (count, last) = places(table).map_err(|error| error.to_string())?;
+    let mut separator = None;
+    let mut separate = |json: &mut Vec<u8>| json.extend(separator.replace(b','));
+    if let Some(last) = last.filter(|last| *last > 0) {
+        if last > 10 && last / 2 > count {
+            return Err("Cannot serialise table: excessively sparse array".into());
+        }
+        json.push(b'[');
+        for at in 1..=last {
+            separate(json);
+            let item: Value = table.raw_get(at).map_err(|error| error.to_string())?;
+            write(&item, depth + 1, options, json)?;
+        }
+        json.push(b']');
+        return Ok(());
+    }
+    json.push(b'{');
+    for pair in table.pairs::<Value, Value>() {
+        let (key, item) = pair.map_err(|error| error.to_string())?;
+        separate(json);
+        match &key {
+            Value::String(key) => write_string(&key.as_bytes(), json),
+            Value::Integer(_) | Value::Number(_) => {
+                json.push(b'"');
+                write(&key, depth + 1, options, json)?;
+                json.push(b'"');
+            }
+            _ => return Err("Cannot serialise table: table key must be a number or string".into()),
+        }
+        json.push(b':');
+        write(&item, depth + 1, options, json)?;
+    }
+    json.push(b'}');
+    Ok(())
+}
+
+/// Bytes that are no UTF-8 stay what they are, as scripts compare them.
+fn write_string(text: &[u8], json: &mut Vec<u8>) {
+    json.push(b'"');
+    for &byte in text {
+        match byte {
+            b'"' | b'\\' | b'/' => json.extend([b'\\', byte]),
+            8 => json.extend(b"\\b"),
+            b'\t' => json.extend(b"\\t"),
+            b'\n' => json.extend(b"\\n"),
+            12 => json.extend(b"\\f"),
+            b'\r' => json.extend(b"\\r"),
+            0..32 | 127 => json.extend(format!("\\u{byte:04x}").bytes()),
+            _ => json.push(byte),
+        }
+    }
+    json.push(b'"');
+}
+
+/// A number as C's `%.14g` has it.
+fn fourteen_digits(number: f64) -> String {
+    let trimmed = |text: &str| match text.contains('.') {
+        true => text.trim_end_matches('0').trim_end_matches('.').to_owned(),
+        false => text.to_owned(),
+    };
+    let scientific = format!("{number:.13e}");
+    let (digits, exponent) = scientific.split_once('e').unwrap_or((&scientific, "0"));
+    let exponent: i32 = exponent.parse().unwrap_or(0);
+    match exponent {
+        -4..14 => trimmed(&format!("{number:.*}", (13 - exponent) as usize)),
+        _ => format!("{}e{}{:02}", trimmed(digits), if exponent < 0 { '-' } else { '+' }, exponent.abs()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::values::word;
+    use super::*;
+
+    const PLAIN: Options = Options { depth_max: 1000, any_number: false };
+
+    #[test]
+    fn numbers_are_written_as_scripts_expect() {
+        for (number, json) in [
+            (0.0, "0"),
+            (-3.0, "-3"),
+            (0.1, "0.1"),
+            (1.0 / 3.0, "0.33333333333333"),
+            (1_700_000_000.25, "1700000000.25"),
+            (1e14, "1e+14"),
+            (99_999_999_999_999.0, "99999999999999"),
+            (1.5e-7, "1.5e-07"),
+        ] {
+            assert_eq!(fourteen_digits(number), json);
+        }
+        let words = [(1e15, "1000000000000000"), (0.1, "0.1"), (-0.5, "-0.5")];
+        for (number, text) in words {
+            assert_eq!(word(&Value::Number(number)).unwrap(), text.as_bytes());
+        }
+    }
+
+    #[test]
+    fn json_is_what_cjson_makes_of_it() {
+        let lua = Lua::new();
+        for (source, json) in [
+            ("{1, 2, 'x'}", r#"[1,2,"x"]"#),
+            ("{1, nil, 3}", "[1,null,3]"),
+            ("{}", "{}"),
+            ("{1, a = 2}", r#"{"1":1,"a":2}"#),
+            ("{a = {b = {true, false}}}", r#"{"a":{"b":[true,false]}}"#),
+            ("'/\\n\\1\\200'", "\"\\/\\n\\u0001\u{fffd}\""),
+            ("(function() local t = {1} return {t, t} end)()", "[[1],[1]]"),
+        ] {
+            let value: Value = lua.load(source).eval().unwrap();
+            assert_eq!(String::from_utf8_lossy(&encode(&value, PLAIN).unwrap()), json, "{source}");
+        }
+        for (source, said) in [
+            ("(function() local t = {} t[1] = t return t end)()", "excessive depth"),
+            ("(function() local t = {} for _ = 1, 60 do t = {t, t} end return t end)()", "at most"),
+            ("{[100000000] = 1}", "sparse"),
+            ("{print}", "type not supported"),
+            ("{0 / 0}", "NaN"),
+        ] {
+            let value: Value = lua.load(source).eval().unwrap();
+            let error = encode(&value, PLAIN).unwrap_err();
+            assert!(error.contains(said), "{source}: {error}");
+        }
+    }
+}

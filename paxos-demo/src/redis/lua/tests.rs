@@ -1,0 +1,198 @@
+use proptest::prelude::*;
+
+use super::*;
+use crate::store::KvStore;
+
+/// What comes of a script whose keys are `n`, which is 5, and `k`, which is not there, in the op of a turn.
+fn ran_in(turn: Option<u64>, source: &str) -> (Result<Reply, Refusal>, Sandbox) {
+    let mut store = KvStore::at(1234);
+    store.set(b"n", b"5", None);
+    let keys = [b"n".to_vec(), b"k".to_vec()];
+    let mut sandbox = Sandbox::new(store, keys.clone().into(), Default::default(), turn);
+    let script = Script {
+        source: source.as_bytes().into(),
+        database: 0,
+        keys: keys.into(),
+        arguments: vec![b"7".into()],
+        writes: true,
+    };
+    (run(&script, &mut sandbox, &Budget::default()), sandbox)
+}
+
+fn show(reply: &Reply) -> String {
+    match reply {
+        Reply::Bulk(bytes) => String::from_utf8_lossy(bytes).into_owned(),
+        Reply::Integer(number) => format!(":{number}"),
+        Reply::Status(text) => format!("+{text}"),
+        Reply::Error(text) => format!("-{text}"),
+        Reply::Array(items) => format!("[{}]", items.iter().map(show).collect::<Vec<_>>().join(" ")),
+        other => format!("{other:?}"),
+    }
+}
+
+fn reply(source: &str) -> String {
+    show(&ran_in(Some(1), source).0.unwrap())
+}
+
+#[test]
+fn values_are_told_as_redis_tells_them() {
+    for (source, expected) in [
+        ("return {3.99, 'x', true, false}", "[:3 x :1 Null]"),
+        ("local x", "Null"),
+        ("return {1, {2, 'x'}, nil, 4}", "[:1 [:2 x]]"),
+        ("return {{double = 1.5}, {map = {a = 1}}, {set = {a = true}}}", "[1.5 [a :1] [a]]"),
+        ("return redis.status_reply('OK')", "+OK"),
+        ("return redis.error_reply('MY own')", "-MY own"),
+        ("#!lua\nreturn {KEYS[1], ARGV[1], #KEYS}", "[n 7 :2]"),
+        ("return redis.sha1hex('')", "da39a3ee5e6b4b0d3255bfef95601890afd80709"),
+        ("return {xpcall(error, function() return 'told' end)}", "[Null told]"),
+        ("return loadstring('return ARGV[1]')()", "7"),
+        ("return math.random(7, 7) + math.random(1)", ":8"),
+        ("redis.call('set', 'k', 0.1) return redis.call('get', 'k')", "0.1"),
+        ("redis.call('set', 'k', 1) return redis.call('getdel', 'k')", "1"),
+        ("local t = {} for i = 1, 7900 do t[i] = 'n' end return redis.call('exists', unpack(t))", ":7900"),
+    ] {
+        assert_eq!(reply(source), expected, "{source}");
+    }
+}
+
+#[test]
+fn libraries_are_those_of_redis() {
+    for (source, expected) in [
+        ("cjson.decode('{\"a\":[1,\"b\"]}').a[2]", "b"),
+        ("cjson.encode({a = 'b'})", "{\"a\":\"b\"}"),
+        ("type(select(2, pcall(cjson.decode, '{')))", "string"),
+        (
+            "{cmsgpack.pack({1, -1, 300}, {a = 0.5}):byte(1, -1)}",
+            "[:147 :1 :255 :205 :1 :44 :129 :161 :97 :202 :63 :0 :0 :0]",
+        ),
+        ("{cmsgpack.unpack(cmsgpack.pack({'a', {true}}, -2 ^ 40))}", "[[a [:1]] :-1099511627776]"),
+        ("{cmsgpack.unpack_one('\\1\\2\\3', 1)}", "[:2 :2]"),
+        ("cmsgpack.unpack('\\221\\255\\255\\255\\255')", "-ERR Missing bytes in input."),
+        ("cmsgpack.unpack(('\\145'):rep(100000))", "-ERR MessagePack is nested too deeply"),
+        (
+            "{bit.band(-1, 12, 6), bit.bor(-8, 3), bit.bxor(-1, 5), bit.bnot(0), bit.tobit(2 ^ 32 + 1)}",
+            "[:4 :-5 :-6 :-1 :1]",
+        ),
+        (
+            "{bit.lshift(-1, 31), bit.lshift(1, 40), bit.rshift(-256, 8), bit.arshift(-256, 8)}",
+            "[:-2147483648 :256 :16777215 :-1]",
+        ),
+        (
+            "{bit.tohex(bit.rol(0x12345678, 12)), bit.tohex(bit.bswap(0x12345678)), bit.tohex(-1, -4)}",
+            "[45678123 78563412 FFFF]",
+        ),
+    ] {
+        assert_eq!(reply(&format!("return {source}")), expected, "{source}");
+    }
+}
+
+#[test]
+fn time_and_random_numbers_are_those_of_the_op() {
+    assert_eq!(reply("return redis.call('time')"), "[1 234000]");
+    let number =
+        |turn, first| ran_in(Some(turn), &format!("{first} return math.random() .. ' ' .. os.clock()")).0;
+    assert_eq!(number(1, ""), number(1, ""));
+    assert_ne!(number(1, ""), number(2, ""));
+    assert_eq!(number(1, "math.randomseed(7)"), number(2, "math.randomseed(7)"));
+    for (source, takes_one) in
+        [("math.random()", true), ("redis.call('time')", true), ("redis.call('get', 'n')", false)]
+    {
+        assert_eq!(ran_in(None, source).1.take_needs().is_some_and(|needs| needs.op), takes_one, "{source}");
+    }
+}
+
+#[test]
+fn commands_see_what_was_written_before() {
+    let source = "redis.call('set', 'k', ARGV[1], 'PX', 500)
+        redis.pcall('incrby', 'k', 'x')
+        return {redis.call('INCR', KEYS[1]), redis.call('get', 'k'), redis.call('pttl', 'k'), redis.call('get', 'n')}";
+    assert_eq!(reply(source), "[:6 7 :500 6]");
+}
+
+#[test]
+fn an_error_ends_a_script_that_does_not_catch_it() {
+    let (first, error) = ("redis.call('set', 'k', 'x')", "ERR value is not an integer or out of range");
+    assert_eq!(reply(&format!("{first} redis.call('incr', 'k')")), format!("-{error}"));
+    assert_eq!(reply(&format!("{first} return redis.pcall('incr', 'k').err")), error);
+    assert_eq!(reply(&format!("{first} return select(2, pcall(redis.call, 'incr', 'k')).err")), error);
+    for (source, said) in [
+        ("redis.call('lpush', 'k', 1)", "lists are not offered"),
+        ("redis.call('get')", "Wrong number of args"),
+        ("redis.call('multi')", "not allowed from script"),
+        ("redis.call('get', {})", "must be strings or integers"),
+        (
+            "return nothing.at.all",
+            "user_script:1: Script attempted to access nonexistent global variable 'nothing'",
+        ),
+        ("mine = 1", "readonly table"),
+        ("error('mine\\n')", "mine"),
+        ("return (", "compiling"),
+        ("local function f() return f() + 1 end f()", "stack overflow"),
+        ("return ('a'):rep(300000):find(('a?'):rep(300000))", "pattern too complex"),
+        ("table.insert({}, -2 ^ 31, 1)", "out of bounds"),
+        ("assert(loadstring(string.dump(function() end)))", "binary chunk"),
+    ] {
+        let text = reply(source);
+        assert!(text.starts_with("-ERR") && text.contains(said) && !text.contains('\n'), "{source}: {text}");
+    }
+    for name in
+        "io require package debug dofile load loadfile print collectgarbage coroutine newproxy".split(' ')
+    {
+        assert!(reply(&format!("return {name}")).contains("nonexistent global"), "{name}");
+    }
+}
+
+#[test]
+fn keys_that_were_not_named_are_asked_for_together() {
+    let needs = ran_in(Some(1), "for i = 1, 500 do redis.call('incr', i) end").1.take_needs().unwrap();
+    assert_eq!(needs.keys.len(), 500);
+}
+
+#[test]
+fn what_goes_beyond_a_limit_is_refused_whole() {
+    for source in [
+        "local s = ('x'):rep(1000) while true do s = s .. s end",
+        "while true do end",
+        "while true do pcall(function() while true do end end) end",
+        "pcall(string.find, ('a'):rep(50), ('a*'):rep(50) .. 'b') return 1",
+        "local t = {} for _ = 1, 60 do t = {t, t} end return t",
+        "return string.rep('x', 3000000)",
+        "return {err = string.rep('x', 3000000)}",
+        "while true do pcall(redis.call, 'set', 'k', 'x') end",
+        "local long = ('x'):rep(1000000) for i = 1, 100 do pcall(redis.call, 'set', i, long) end",
+    ] {
+        let ended = ran_in(Some(1), source).0;
+        assert!(
+            matches!(&ended, Err(Refusal::Said(text)) if text.ends_with("nothing was applied")),
+            "{source}: {ended:?}"
+        );
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(2000))]
+
+    #[test]
+    fn patterns_are_those_of_lua(
+        text in "[ab1 ()^-]{0,8}",
+        pattern in r"\^?([ab.]|[*+?-]|[*+?-]|%[adsWp1]|\([ab.][*+?-]?\)|[()\[\]%^]|\[\^?(a-b|%d|\]|1-)\]|%b\(\)|%f\[%w\]){0,4}\$?",
+        by in r"'(x|%0|%1|%2|%%){0,2}'|\{a = 'A', b = false\}|function\(a, b\) return b end",
+        number in -3..10,
+    ) {
+        let source = format!(
+            "local s, p, told = '{text}', '{pattern}', ''
+            local function tell(done, ...)
+                for at = 1, done and select('#', ...) or 0 do told = told .. tostring((select(at, ...))) .. ',' end
+                told = told .. tostring(done) .. ' '
+            end
+            tell(pcall(s.find, s, p)) tell(pcall(s.find, s, p, {number})) tell(pcall(s.find, s, p, {number}, true))
+            tell(pcall(s.match, s, p, {number}))
+            tell(pcall(function() for a, b in s:gmatch(p) do tell(true, a, b) end end))
+            -- Lua lets a capture that is not closed pass where nobody asks for it.
+            if pcall(s.match, s, p) then tell(pcall(s.gsub, s, p, {by})) tell(pcall(s.gsub, s, p, {by}, {number})) end
+            return told"
+        );
+        prop_assert_eq!(reply(&source), Lua::new().load(&source).eval::<String>().unwrap());
+    }
+}
