@@ -25,11 +25,13 @@
 //! | file | |
 //! |---|---|
 //! | [`number`] | the model: a key that holds a number |
+//! | [`transaction`] | another one: several such keys, asked together |
 //! | `search` | the search |
 //! | `window` | which operations are placed, and which may be next |
 
 pub mod number;
 mod search;
+pub mod transaction;
 mod window;
 
 use std::collections::HashSet;

@@ -8,6 +8,7 @@ mod databases;
 mod doors;
 mod hostile;
 mod large;
+mod libraries;
 mod passwords;
 mod scripts;
 mod watch;
