@@ -126,6 +126,11 @@ impl Batcher {
         self.full.front().map_or(self.open_holds_part, |batch| batch.holds_part)
     }
 
+    /// Whether waiting would add nothing to what [`Self::take`] gives.
+    pub fn next_is_ready(&self) -> bool {
+        !self.full.is_empty() || self.open_holds_part
+    }
+
     /// Queues an entry, which must fit a payload alone.
     pub fn push(&mut self, entry: BatchEntry<'_>) {
         let bytes = entry.encoded_bytes();

@@ -25,9 +25,9 @@ use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 
-/// Batches in flight before more parts of a long command leave. They are full as they are, so nothing is gained
-/// by waiting, and a follower's buffers hold them.
-const PIPELINE_PARTS: usize = 32;
+/// Batches in flight before more leave that are full, or parts of a long command. Nothing is gained by waiting, a follower's
+/// buffers hold them, and on disk they share a sync.
+const PIPELINE_FULL: usize = 32;
 
 /// How many times longer a leader waits for acks that wait for disks.
 const SYNC_PATIENCE: u64 = 10;
@@ -305,7 +305,7 @@ impl<M: StateMachine> Replica<M> {
         let time_ms = self.group_time_ms();
         while let Role::Leader(leader) = &mut self.role
             && leader.rounds.len()
-                < if leader.batcher.next_holds_part() { pipeline.max(PIPELINE_PARTS) } else { pipeline }
+                < if leader.batcher.next_is_ready() { pipeline.max(PIPELINE_FULL) } else { pipeline }
             && let Some(batch) = leader.batcher.take(time_ms)
         {
             self.order(batch.ops, batch.since, batch.payload);
