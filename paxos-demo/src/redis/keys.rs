@@ -13,22 +13,27 @@ const TOO_MANY: Refusal =
 /// Answers KEYS, which has a pattern, or RANDOMKEY.
 pub async fn answer(pipeline: &mut Pipeline, database: u8, rest: &[&[u8]]) -> Result<Reply, Refusal> {
     let [pattern] = rest else { return any(pipeline, database).await };
-    let keys = all(pipeline, database, if pattern.is_empty() { NOTHING } else { pattern }).await?;
+    let keys =
+        all(pipeline, database, if pattern.is_empty() { NOTHING } else { pattern }).await?.ok_or(TOO_MANY)?;
     Ok(Reply::Array(keys.into_iter().map(Reply::Bulk).collect()))
 }
 
-/// The keys that are like a pattern; all are like an empty one.
-pub async fn all(pipeline: &mut Pipeline, database: u8, pattern: &[u8]) -> Result<Vec<Vec<u8>>, Refusal> {
+/// The keys that are like a pattern, unless they are too many; all are like an empty one.
+pub async fn all(
+    pipeline: &mut Pipeline,
+    database: u8,
+    pattern: &[u8],
+) -> Result<Option<Vec<Vec<u8>>>, Refusal> {
     let (mut all, mut cursor, mut bytes) = (Vec::new(), 0, 0);
     loop {
         let (next, keys) = step(pipeline, database, cursor, SCAN_KEYS_MAX as u32, pattern).await?;
         bytes += keys.iter().map(|key| key.len() + 4).sum::<usize>();
         if bytes > READ_RESULT_BYTES_MAX {
-            return Err(TOO_MANY);
+            return Ok(None);
         }
         all.extend(keys);
         if next == 0 {
-            return Ok(all);
+            return Ok(Some(all));
         }
         cursor = next;
     }

@@ -1,4 +1,4 @@
-//! One run of a script, in an interpreter of its own. It finds nothing but its sandbox: the same copies give the same result.
+//! One run of a script, in an interpreter of its own. It finds nothing but its sandbox.
 
 mod budget;
 mod json;
@@ -26,6 +26,9 @@ use super::wire::Reply;
 pub const STACK_BYTES: usize = 8 << 20;
 /// How often the budget is looked at, in instructions of Lua.
 const LOOK_EVERY: u32 = 200;
+/// Compiling cannot be interrupted, and at worst takes time by the square of this.
+const SOURCE_BYTES_MAX: usize = 128 << 10;
+const NAME: &str = "@user_script";
 /// What a script may take.
 const MEMORY_BYTES: usize = 64 << 20;
 
@@ -58,7 +61,14 @@ pub fn check(source: &[u8]) -> Result<(), Refusal> {
 
 /// Never bytecode, which Lua believes.
 fn compile(lua: &Lua, source: &[u8]) -> mlua::Result<Function> {
-    lua.load(split(source).1).set_name("@user_script").set_mode(ChunkMode::Text).into_function()
+    if source.len() > SOURCE_BYTES_MAX {
+        return Err(mlua::Error::runtime(format!(
+            "a script has at most {SOURCE_BYTES_MAX} bytes here: give it its data as arguments"
+        )));
+    }
+    // The parser does not keep the name from being collected.
+    let _held = lua.create_string(NAME)?;
+    lua.load(split(source).1).set_name(NAME).set_mode(ChunkMode::Text).into_function()
 }
 
 fn error_text(error: &mlua::Error) -> String {

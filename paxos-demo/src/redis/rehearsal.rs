@@ -1,7 +1,7 @@
 //! What the group has no command for, atomic all the same: scripts, commands that are made of others, large transactions.
 //!
 //! It is rehearsed here, in a [`Sandbox`] with copies of its keys, which an op has begun to watch. The group executes what came of it as
-//! one op if none of these has changed meanwhile; otherwise it is rehearsed again. So no script can hold up a replica, end it, or
+//! one op if none of these has changed meanwhile; otherwise it is rehearsed again. So no script can hold up a replica, or
 //! make it differ from the others.
 
 mod copies;
@@ -20,13 +20,16 @@ use super::keys;
 use super::lua::{self, Budget, Script};
 use super::pipeline::Pipeline;
 use super::sandbox::{Needs, Sandbox};
+use super::scripts::Scripts;
 use super::transaction::TOO_NEW;
 use super::wire::Reply;
-use crate::store::databases::name_in;
-use crate::store::{Command, Failure, Outcome, Strings, Watched};
+use crate::store::databases::{name_in, name_of};
+use crate::store::{Command, Failure, Outcome, READ_RESULT_BYTES_MAX, Strings, Watched};
 
 /// How often it is rehearsed before its client is told that others always change its keys first.
 const TRIES: u32 = 100;
+/// The same if it walks through all keys each time.
+const WALKS: u32 = 10;
 /// How often it is rehearsed to find keys that it did not name.
 const SEARCHES: u32 = 100;
 /// Keys that it reads, and patterns by which it lists keys.
@@ -61,6 +64,8 @@ pub enum Step {
         rest: Vec<Vec<u8>>,
     },
     Script(Script),
+    /// SCRIPT LOAD.
+    Load(Vec<u8>, Scripts),
 }
 
 impl Step {
@@ -71,6 +76,9 @@ impl Step {
     fn run(&self, sandbox: &mut Sandbox, budget: &Budget) -> Result<Reply, Refusal> {
         let (name, said) = match self {
             Self::Said(reply) => return Ok(reply.clone()),
+            Self::Load(source, known) => {
+                ("script", lua::check(source).map(|()| Reply::Bulk(known.keep(source).0.into())))
+            }
             Self::Script(script) => return lua::run(script, sandbox, budget),
             Self::Command { command, name, shape } => {
                 (*name, sandbox.apply(Command::parse(command)?, *shape, name))
@@ -86,7 +94,7 @@ impl Step {
     /// Adds what it is known to need before it has run.
     fn announce(&self, needs: &mut Needs) {
         let (database, keys, writes): (_, Vec<_>, _) = match self {
-            Self::Said(_) | Self::Command { .. } => return,
+            Self::Said(_) | Self::Command { .. } | Self::Load(..) => return,
             Self::Script(script) => (script.database, script.keys.iter().collect(), script.writes),
             Self::Request { database, entry, rest } => {
                 let keys = (0..).zip(rest).filter(|(at, _)| entry.keys.has(*at)).map(|(_, key)| key);
@@ -122,10 +130,10 @@ pub async fn together(
     pipeline.read_from(None);
     let mut needs = Needs { op: !by_client.is_empty(), ..Needs::default() };
     steps.iter().for_each(|step| step.announce(&mut needs));
-    let has_script = steps.iter().any(|step| matches!(step, Step::Script(_)));
+    let has_script = steps.iter().any(|step| matches!(step, Step::Script(_) | Step::Load(..)));
     let steps = Arc::new(steps);
-    let (mut tries, mut searches) = (0, 0);
-    while tries < TRIES {
+    let (mut tries, mut searches, mut seed) = (0, 0, None);
+    while tries < if needs.listings.is_empty() { TRIES } else { WALKS } {
         if needs.keys.len() > KEYS_MAX || needs.listings.len() > LISTINGS_MAX {
             return Err(Refusal::beyond(format_args!(
                 "read {KEYS_MAX} keys and list them by {LISTINGS_MAX} patterns"
@@ -140,7 +148,8 @@ pub async fn together(
             ));
         };
         let mut watched = by_client.clone();
-        let (sandbox, at_once) = furnish(pipeline, &needs, &mut watched).await?;
+        let (sandbox, at_once) =
+            furnish(pipeline, &needs, &mut watched, &mut seed).await.map_err(not_applied)?;
         if !at_once && !std::mem::replace(&mut needs.op, true) {
             // What was read at several moments has to be so at one.
             continue;
@@ -178,24 +187,32 @@ pub async fn together(
     Err(Refusal::Plain("TRYAGAIN others change these keys all the time; nothing was applied"))
 }
 
-/// A sandbox with what is needed, and whether all its keys were read at one moment.
+/// A sandbox with what is needed, and whether all of that was read at one moment. The first op gives the `seed`: keys that are chosen
+/// by chance are the same in the next run.
 async fn furnish(
     pipeline: &mut Pipeline,
     needs: &Needs,
     watched: &mut Watched,
+    seed: &mut Option<u64>,
 ) -> Result<(Sandbox, bool), Refusal> {
+    let keys: Vec<&[u8]> = needs.keys.iter().map(Vec::as_slice).collect();
+    if keys.is_empty() && !needs.op {
+        return Ok((Sandbox::default(), true));
+    }
+    let databases: Vec<_> = needs.listings.iter().map(|(database, _)| name_of(*database)).collect();
+    let all: Vec<_> = keys.iter().copied().chain(databases.iter().map(|name| &name[..])).collect();
+    let turn = if needs.op { Some(watch(pipeline, &all, watched).await?) } else { None };
     let mut listings = BTreeMap::new();
     for listing @ (database, pattern) in &needs.listings {
-        listings.insert(listing.clone(), keys::all(pipeline, *database, pattern).await?);
+        let too_many = || {
+            Refusal::beyond(format_args!("list, count or choose among {READ_RESULT_BYTES_MAX} bytes of keys"))
+        };
+        listings
+            .insert(listing.clone(), keys::all(pipeline, *database, pattern).await?.ok_or_else(too_many)?);
     }
-    let keys: Vec<&[u8]> = needs.keys.iter().map(Vec::as_slice).collect();
-    let turn =
-        if needs.op { Some(watch(pipeline, &keys, watched).await.map_err(not_applied)?) } else { None };
-    let (store, at_once) = match keys.is_empty() && !needs.op {
-        true => (Default::default(), true),
-        false => copies::of(pipeline, &keys).await.map_err(not_applied)?,
-    };
-    Ok((Sandbox::new(store, needs.keys.clone(), listings, turn), at_once))
+    let (store, at_once) = copies::of(pipeline, &keys).await?;
+    *seed = seed.or(turn.map(|turn| turn.rotate_left(42) ^ store.clock_ms()));
+    Ok((Sandbox::new(store, needs.keys.clone(), listings, *seed), at_once && databases.is_empty()))
 }
 
 /// Whatever became of a request before the last one, it has changed no key.

@@ -29,7 +29,7 @@ pub struct Needs {
     /// As the store names them.
     pub keys: BTreeSet<Vec<u8>>,
     pub listings: BTreeSet<Listing>,
-    /// An op of its own: it writes, or wants the time or random numbers.
+    /// An op of its own: it writes, lists keys, or wants the time or random numbers.
     pub op: bool,
 }
 
@@ -61,14 +61,14 @@ pub struct Sandbox {
 }
 
 impl Sandbox {
-    /// `store` holds the keys in `known`. `turn` is that of the op by which they are watched.
+    /// `store` holds the keys in `known`. `seed` is that of the op by which they are watched.
     pub fn new(
         store: KvStore,
         known: BTreeSet<Vec<u8>>,
         listings: BTreeMap<Listing, Vec<Vec<u8>>>,
-        turn: Option<u64>,
+        seed: Option<u64>,
     ) -> Self {
-        let random = turn.map(|turn| fastrand::Rng::with_seed(turn.rotate_left(42) ^ store.clock_ms()));
+        let random = seed.map(fastrand::Rng::with_seed);
         Self { store, known, listings, random, ..Self::default() }
     }
 
@@ -237,6 +237,7 @@ impl Sandbox {
 
     /// The keys that are like a pattern: those that are held here, and those of the group of which nothing else is known.
     fn list(&mut self, database: u8, pattern: &[u8]) -> Result<Vec<Reply>, Refusal> {
+        self.need_op();
         let listing = (database, pattern.to_vec());
         let listed = self.listings.get(&listing);
         if listed.is_none() && self.needs.listings.insert(listing) {

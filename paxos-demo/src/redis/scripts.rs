@@ -18,7 +18,12 @@ const IDLE_FLAGS: [&[u8]; 5] = [b"", b"allow-oom", b"allow-stale", b"no-cluster"
 /// What one of these commands asks for; its arguments were counted.
 pub(super) fn read(scripts: &Scripts, database: u8, name: &str, rest: Rest<'_>) -> Result<Step, Refusal> {
     if name == "script" {
-        return about(scripts, rest[0], &rest[1..]).map(Step::Said);
+        return match rest {
+            [word, source] if word.eq_ignore_ascii_case(b"load") => {
+                may_write(source).map(|_| Step::Load(source.to_vec(), scripts.clone()))
+            }
+            _ => about(scripts, rest[0], &rest[1..]).map(Step::Said),
+        };
     }
     let count = usize::try_from(number(rest[1])?)
         .map_err(|_| Refusal::Plain("ERR Number of keys can't be negative"))?;
@@ -56,14 +61,9 @@ fn may_write(source: &[u8]) -> Result<bool, Refusal> {
     Ok(writes)
 }
 
-/// `SCRIPT LOAD`, `EXISTS`, `FLUSH`.
+/// `SCRIPT EXISTS` and `FLUSH`.
 fn about(scripts: &Scripts, word: &[u8], rest: Rest<'_>) -> Result<Reply, Refusal> {
     match (&word.to_ascii_lowercase()[..], rest) {
-        (b"load", [source]) => {
-            may_write(source)?;
-            lua::check(source)?;
-            Ok(Reply::Bulk(scripts.keep(source).0.into_bytes()))
-        }
         (b"exists", [_, ..]) => {
             let is_known = |hash: &&[u8]| Reply::Integer(scripts.get(hash).is_some().into());
             Ok(Reply::Array(rest.iter().map(is_known).collect()))

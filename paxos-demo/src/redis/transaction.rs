@@ -149,7 +149,7 @@ impl Transaction {
                 let outcome = results.next().flatten().and_then(|result| Outcome::parse(result).ok());
                 shape.reply(name, outcome.unwrap_or(Outcome::Invalid))
             }
-            Step::Request { .. } | Step::Script(_) => unreachable!("it is rehearsed"),
+            Step::Request { .. } | Step::Script(_) | Step::Load(..) => unreachable!("it is rehearsed"),
         });
         Reply::Array(replies.collect())
     }
@@ -161,10 +161,13 @@ async fn is_answered_whole(pipeline: &mut Pipeline, encoded: &[&[u8]]) -> Result
     if commands.iter().all(Command::is_read) {
         return Ok(commands.len() <= COMMANDS_MAX);
     }
-    let returned = commands.iter().filter(|command| !command.has_short_result()).map(Command::keys);
-    let Some(returned) = returned.collect::<Option<Vec<_>>>().map(|keys| keys.concat()) else {
-        return Ok(false);
-    };
+    // SCAN has no keys, and returns what there is room for.
+    let returned: Vec<_> = commands
+        .iter()
+        .filter(|command| !command.has_short_result())
+        .filter_map(Command::keys)
+        .flatten()
+        .collect();
     let shares = commands.len() + returned.len();
     if returned.is_empty() || shares > SHORT_COMMANDS_MAX {
         return Ok(shares <= SHORT_COMMANDS_MAX);

@@ -17,6 +17,11 @@ pub fn name_in(database: u8, key: &[u8]) -> Cow<'_, [u8]> {
     }
 }
 
+/// Whoever watches this name watches which keys a database has.
+pub fn name_of(database: u8) -> [u8; 8] {
+    std::array::from_fn(|at| MARK.get(at).copied().unwrap_or(0x80 | database))
+}
+
 /// The database of what the store calls a key, and what its client calls it.
 pub fn database_of(name: &[u8]) -> (u8, &[u8]) {
     match name.strip_prefix(&MARK) {

@@ -20,7 +20,7 @@ const SWEEP_PAIRS: usize = 8;
 /// What a pair counts besides its bytes where all replicas must count alike: not quite what it takes.
 pub(super) const PAIR_OVERHEAD_BYTES: u64 = 128;
 /// What a pair takes besides its bytes, about. `tests/footprint.rs` measures it.
-pub const PAIR_MEMORY_BYTES: u64 = 140;
+pub const PAIR_MEMORY_BYTES: u64 = 130;
 /// What a deadline takes, about.
 const DEADLINE_MEMORY_BYTES: u64 = 50;
 /// What may be stored by default, overhead included. All replicas must use the same number.
@@ -86,8 +86,11 @@ impl KvStore {
     pub fn advance(&mut self, time_ms: u64) {
         if time_ms > self.clock_ms {
             let before = std::mem::replace(&mut self.clock_ms, time_ms);
-            for space in &mut self.spaces {
-                space.advance(before, time_ms).iter().for_each(|key| self.watches.note(key::hash(key)));
+            for (database, space) in (0..).zip(&mut self.spaces) {
+                for key in space.advance(before, time_ms) {
+                    self.watches.note(key::hash(&key));
+                    self.watches.note_database(database);
+                }
             }
         }
         self.sweep();
@@ -145,7 +148,12 @@ impl KvStore {
     pub fn set(&mut self, key: &[u8], value: &[u8], deadline_ms: Option<u64>) {
         let (name, clock_ms) = (Name::new(key), self.clock_ms);
         self.watches.note(name.hash);
-        self.space_of(key).set(name, value, deadline_ms, clock_ms);
+        let space = self.space_of(key);
+        let before = space.len();
+        space.set(name, value, deadline_ms, clock_ms);
+        if space.len() != before {
+            self.watches.note_database(database_of(key).0);
+        }
     }
 
     /// Gives a pair that is there another deadline. The value is not touched, however long it is.
@@ -161,6 +169,7 @@ impl KvStore {
         let there = self.get(key).is_some();
         let (name, clock_ms) = (Name::new(key), self.clock_ms);
         if there {
+            self.watches.note_database(database_of(key).0);
             self.watches.note(name.hash);
         }
         self.space_of(key).remove(name, clock_ms);
@@ -171,7 +180,8 @@ impl KvStore {
     pub(super) fn flush(&mut self, database: Option<u8>) {
         let first = usize::from(database.unwrap_or(0));
         let count = if database.is_some() { 1 } else { DATABASES };
-        for space in self.spaces.iter_mut().skip(first).take(count) {
+        for (database, space) in (0..).zip(&mut self.spaces).skip(first).take(count) {
+            self.watches.note_database(database);
             let clock_ms = self.clock_ms;
             self.watches.note_all(|hash| {
                 let next = space.pairs.get_next(&Name::before(hash));

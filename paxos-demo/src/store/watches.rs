@@ -6,6 +6,7 @@
 //!
 //! In an image: the turn, then twice a number of keys, and `key, turn` of each by ascending key. All are u64, little-endian.
 
+use super::databases::name_of;
 use super::key::hash;
 use electrode_replica::RestoreError;
 use imbl::OrdMap;
@@ -81,6 +82,13 @@ impl Watches {
         }
         if let Some(changed) = self.recent.get_mut(&key).or_else(|| self.older.get_mut(&key)) {
             *changed = self.turn;
+        }
+    }
+
+    /// A database gets or loses a key now.
+    pub fn note_database(&mut self, database: u8) {
+        if !self.is_empty() {
+            self.note(hash(&name_of(database)));
         }
     }
 

@@ -86,7 +86,7 @@ fn redis_cli_knows_every_command() {
         ("INCRBYFLOAT f -5", "5.6"),
         ("INCRBYFLOAT f x", "ERR value is not a valid float"),
         ("INCRBYFLOAT city 1", "ERR value is not a valid float"),
-        ("MEMORY USAGE f", "144"),
+        ("MEMORY USAGE f", "134"),
         ("MEMORY USAGE none", ""),
         ("MEMORY DOCTOR", "ERR MEMORY has only USAGE here"),
         ("DEL f", "1"),

@@ -153,6 +153,21 @@ fn a_transaction_may_be_longer_than_an_op_answers() {
     }
 }
 
+#[test]
+fn scripts_that_list_keys_or_choose_them_by_chance_are_atomic() {
+    const TAKE: &str = "if #redis.call('keys', ARGV[1] .. '*') > 0 then return 0 end
+        return redis.call('setnx', ARGV[1] .. math.random(1e9), 1)";
+    let cluster = cluster();
+    let mut clients = clients(&cluster);
+    for round in 0..30 {
+        let request = super::request(&[b"EVAL", TAKE.as_bytes(), b"0", format!("{round}:").as_bytes()]);
+        clients.iter_mut().for_each(|client| client.send(&request));
+        let mut told = clients.each_mut().map(Redis::reply);
+        told.sort();
+        assert_eq!(told, [":0", ":0", ":1"]);
+    }
+}
+
 /// Each adds one to a number that all of them change, and notes in a second key what it did: nothing is lost, doubled or half done.
 #[test]
 fn scripts_are_atomic_beside_each_other_and_through_a_killed_leader() {
@@ -218,6 +233,9 @@ fn commands_that_are_made_of_others_answer_as_redis_does() {
         COPY k l REPLACE|:1
         GET l|1
         COPY k k|-ERR source and destination objects are the same
+        PSETEX gone 60000 v|+OK
+        UNLINK gone none|:1
+        READWRITE|+OK
         GETDEL|-ERR wrong number of arguments for 'getdel' command"
         .lines()
     {

@@ -1,9 +1,9 @@
 //! Values of Lua as JSON, and back: `cjson`.
 
-use mlua::serde::SerializeOptions;
-use mlua::{Lua, LuaSerdeExt, LuaString, Table, Value};
+use mlua::{Lua, LuaString, Table, Value};
+use serde_json::Value as Json;
 
-use super::values::{DEPTH_MAX, TEXT_BYTES_MAX, places};
+use super::values::{DEPTH_MAX, TEXT_BYTES_MAX, places, sequence};
 
 /// What a script has asked for.
 #[derive(Copy, Clone)]
@@ -14,26 +14,49 @@ pub struct Options {
     pub any_number: bool,
 }
 
-fn depth_of(value: &serde_json::Value) -> usize {
-    match value {
-        serde_json::Value::Array(items) => 1 + items.iter().map(depth_of).max().unwrap_or(0),
-        serde_json::Value::Object(items) => 1 + items.values().map(depth_of).max().unwrap_or(0),
-        _ => 0,
-    }
-}
+/// Bytes that are no UTF-8 pass the parser as the characters for private use from this one on.
+const STRAY: u32 = 0x10_fe00;
 
 /// A text of JSON, or what is wrong with it.
 pub fn decode(lua: &Lua, text: &LuaString, depth_max: usize) -> Result<Value, String> {
     if text.as_bytes().len() > TEXT_BYTES_MAX {
         return Err(format!("JSON is at most {TEXT_BYTES_MAX} bytes long here"));
     }
-    let value: serde_json::Value =
-        serde_json::from_slice(&text.as_bytes()).map_err(|error| format!("invalid JSON: {error}"))?;
-    if depth_of(&value) > depth_max {
-        return Err("Found too many nested data structures".into());
+    let (bytes, mut text) = (text.as_bytes(), String::new());
+    for chunk in bytes.utf8_chunks() {
+        text.push_str(chunk.valid());
+        text.extend(chunk.invalid().iter().filter_map(|byte| char::from_u32(STRAY + u32::from(*byte))));
     }
-    let options = SerializeOptions::new().set_array_metatable(false);
-    lua.to_value_with(&value, options).map_err(|error| error.to_string())
+    let value = serde_json::from_str(&text).map_err(|error| format!("invalid JSON: {error}"))?;
+    read(lua, &value, depth_max, text.len() > bytes.len()).map_err(|error| error.to_string())
+}
+
+fn read(lua: &Lua, value: &Json, depth_max: usize, has_strays: bool) -> mlua::Result<Value> {
+    let string = |text: &str| {
+        let mut bytes = Vec::with_capacity(text.len());
+        for character in text.chars() {
+            match u8::try_from(u32::from(character).wrapping_sub(STRAY)) {
+                Ok(byte) if has_strays => bytes.push(byte),
+                _ => bytes.extend(character.encode_utf8(&mut [0; 4]).bytes()),
+            }
+        }
+        lua.create_string(bytes).map(Value::String)
+    };
+    match value {
+        Json::Null => Ok(Value::NULL),
+        Json::Bool(is) => Ok(Value::Boolean(*is)),
+        Json::Number(number) => Ok(Value::Number(number.as_f64().unwrap_or_default())),
+        Json::String(text) => string(text),
+        _ if depth_max == 0 => Err(mlua::Error::runtime("Found too many nested data structures")),
+        Json::Array(items) => sequence(lua, items, |lua, item| read(lua, item, depth_max - 1, has_strays)),
+        Json::Object(items) => {
+            let table = lua.create_table()?;
+            for (key, item) in items {
+                table.raw_set(string(key)?, read(lua, item, depth_max - 1, has_strays)?)?;
+            }
+            Ok(Value::Table(table))
+        }
+    }
 }
 
 /// A value as JSON, or what is wrong with it.

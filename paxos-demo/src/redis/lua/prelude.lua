@@ -29,12 +29,25 @@ end
 string.gfind = string.gmatch
 local rep = string.rep
 function string.rep(text, times) return text == '' and '' or rep(text, times) end
-local insert = table.insert
+
+-- Lua's own functions on tables walk from one place to another without a step being counted, and overflow on the way. No table with
+-- more items than this fits a script's memory, but one with holes may say that it has.
+local function near(place)
+    if place and not (place + 0 >= -2 ^ 22 and place + 0 <= 2 ^ 22) then error('position out of bounds', 3) end
+    return place
+end
+local insert, remove, sort, items = table.insert, table.remove, table.sort, unpack
+function unpack(from, first, last) return items(from, near(first), near(last or #from)) end
+function table.remove(from, ...) near(#from) return remove(from, ...) end
 function table.insert(into, ...)
-    -- Lua would walk from there to the end.
-    if select('#', ...) > 1 and not ((...) + 0 >= -65536 and (...) + 0 < 2 ^ 31) then error('position out of bounds', 2) end
+    if select('#', ...) > 1 then near(#into) near(...) end
     return insert(into, ...)
 end
+function table.sort(all, less) sort(all, less and function(a, b) return less(a, b) end or function(a, b) return a < b end) end
+table.foreach, table.foreachi = nil
+
+local collect = collectgarbage
+function collectgarbage(what) return collect(what == 'count' and what or 'collect') end
 
 function math.randomseed(seed) ask('randomseed', seed) end
 function math.random(low, high)
@@ -52,7 +65,7 @@ local function command(...)
 end
 
 -- Nothing that reaches this process, and nothing whose run cannot be ended from outside.
-dofile, load, loadfile, print, collectgarbage, coroutine, newproxy = nil
+dofile, load, loadfile, print, coroutine, newproxy = nil
 local globals = {}
 for name, value in pairs(G) do globals[name], G[name] = value, nil end
 
@@ -65,7 +78,7 @@ globals.redis = readonly({
     end,
     error_reply = function(text)
         if text:sub(1, 1) == '-' then text = text:sub(2) end
-        return { err = text == '' and 'ERR' or text }
+        return { err = text == '' and 'ERR' or text:find(' ') and text or 'ERR ' .. text }
     end,
     status_reply = function(text) return { ok = text } end,
     sha1hex = function(...)
@@ -89,6 +102,13 @@ function globals.setmetatable(of, meta)
     if globals.getmetatable(of) == sealed then refuse() end
     return setmetatable(of, meta)
 end
+
+-- What `redis.call` raises is caught as a text.
+local function caught(done, ...)
+    if not done and type((...)) == 'table' and (...).err then return done, (...).err end
+    return done, ...
+end
+function globals.pcall(...) return caught(pcall(...)) end
 
 -- A handler of Lua's own would run where it cannot be interrupted.
 function globals.xpcall(run, told)

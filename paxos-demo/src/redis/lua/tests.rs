@@ -39,6 +39,11 @@ fn values_are_told_as_redis_tells_them() {
     for (source, expected) in [
         ("return {3.99, 'x', true, false}", "[:3 x :1 Null]"),
         ("local x", "Null"),
+        ("return {ok = 1, 2}", "[:2]"),
+        (
+            "local t = {3, 1} table.insert(t, 1, 2) table.sort(t) return {table.remove(t), unpack(t)}",
+            "[:3 :1 :2]",
+        ),
         ("return {1, {2, 'x'}, nil, 4}", "[:1 [:2 x]]"),
         ("return {{double = 1.5}, {map = {a = 1}}, {set = {a = true}}}", "[1.5 [a :1] [a]]"),
         ("return redis.status_reply('OK')", "+OK"),
@@ -60,6 +65,8 @@ fn values_are_told_as_redis_tells_them() {
 fn libraries_are_those_of_redis() {
     for (source, expected) in [
         ("cjson.decode('{\"a\":[1,\"b\"]}').a[2]", "b"),
+        ("cjson.decode('1700000000.1428571') == 1700000000.1428571", ":1"),
+        ("{cjson.decode(cjson.encode({'\\255ä'}))[1]:byte(1, -1)}", "[:255 :195 :164]"),
         ("cjson.encode({a = 'b'})", "{\"a\":\"b\"}"),
         ("type(select(2, pcall(cjson.decode, '{')))", "string"),
         (
@@ -115,7 +122,7 @@ fn an_error_ends_a_script_that_does_not_catch_it() {
     let (first, error) = ("redis.call('set', 'k', 'x')", "ERR value is not an integer or out of range");
     assert_eq!(reply(&format!("{first} redis.call('incr', 'k')")), format!("-{error}"));
     assert_eq!(reply(&format!("{first} return redis.pcall('incr', 'k').err")), error);
-    assert_eq!(reply(&format!("{first} return select(2, pcall(redis.call, 'incr', 'k')).err")), error);
+    assert_eq!(reply(&format!("{first} return select(2, pcall(redis.call, 'incr', 'k'))")), error);
     for (source, said) in [
         ("redis.call('lpush', 'k', 1)", "lists are not offered"),
         ("redis.call('get')", "Wrong number of args"),
@@ -130,15 +137,16 @@ fn an_error_ends_a_script_that_does_not_catch_it() {
         ("return (", "compiling"),
         ("local function f() return f() + 1 end f()", "stack overflow"),
         ("return ('a'):rep(300000):find(('a?'):rep(300000))", "pattern too complex"),
+        ("return {unpack({1}, 0, 2 ^ 31 - 1)}", "out of bounds"),
+        ("return {unpack({1}, -2 ^ 31, 1)}", "out of bounds"),
+        ("assert(loadstring((' '):rep(200000)))", "a script has at most"),
         ("table.insert({}, -2 ^ 31, 1)", "out of bounds"),
         ("assert(loadstring(string.dump(function() end)))", "binary chunk"),
     ] {
         let text = reply(source);
         assert!(text.starts_with("-ERR") && text.contains(said) && !text.contains('\n'), "{source}: {text}");
     }
-    for name in
-        "io require package debug dofile load loadfile print collectgarbage coroutine newproxy".split(' ')
-    {
+    for name in "io require package debug dofile load loadfile print coroutine newproxy".split(' ') {
         assert!(reply(&format!("return {name}")).contains("nonexistent global"), "{name}");
     }
 }
@@ -154,6 +162,7 @@ fn what_goes_beyond_a_limit_is_refused_whole() {
     for source in [
         "local s = ('x'):rep(1000) while true do s = s .. s end",
         "while true do end",
+        "local t = {} for i = 1, 100000 do t[i] = 1 end table.sort(t)",
         "while true do pcall(function() while true do end end) end",
         "pcall(string.find, ('a'):rep(50), ('a*'):rep(50) .. 'b') return 1",
         "local t = {} for _ = 1, 60 do t = {t, t} end return t",

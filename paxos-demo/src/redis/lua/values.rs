@@ -1,6 +1,6 @@
 //! Values of Lua as words of commands and as replies, and back.
 
-use mlua::{Lua, LuaString, Table, Value};
+use mlua::{Lua, Table, Value};
 
 use crate::redis::command::Refusal;
 use crate::redis::wire::Reply;
@@ -91,7 +91,13 @@ fn from_table(table: &Table, depth: usize, room: &mut usize) -> Result<Reply, Re
         return Ok(Reply::Error("ERR reached lua stack limit".into()));
     }
     for name in ["err", "ok", "double", "big_number"] {
-        let Ok(Some(text)) = table.raw_get::<Option<LuaString>>(name) else { continue };
+        let text = match table.raw_get(name) {
+            Ok(Value::String(text)) => text,
+            Ok(number @ (Value::Integer(_) | Value::Number(_))) if name == "double" => {
+                return Ok(Reply::Bulk(word(&number).unwrap_or_default()));
+            }
+            _ => continue,
+        };
         take(text.as_bytes().len(), room)?;
         let text = text.to_string_lossy().replace(['\r', '\n'], " ");
         return Ok(match name {

@@ -10,8 +10,8 @@ const KNOWN_BYTES: usize = 16 << 20;
 const EACH_BYTES: usize = 256;
 
 /// Scripts by their SHA-1, in hexadecimal; those that came first are forgotten first.
-#[derive(Debug, Default)]
-pub struct Scripts(Mutex<Known>);
+#[derive(Clone, Debug, Default)]
+pub struct Scripts(Arc<Mutex<Known>>);
 
 #[derive(Debug, Default)]
 struct Known {

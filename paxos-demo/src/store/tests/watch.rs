@@ -140,3 +140,20 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_database_changes_when_a_key_comes_or_goes() {
+    let changes = |change: fn(&mut KvStore)| {
+        let mut store = KvStore::at(10);
+        store.set(b"k", b"", Some(20));
+        let watched = watch(&mut store, &[&databases::name_of(0)]);
+        change(&mut store);
+        store.watches.have_changed(&watched.bytes())
+    };
+    assert!(changes(|store| store.set(b"new", b"", None)));
+    assert!(changes(|store| assert!(store.remove(b"k"))));
+    assert!(changes(|store| store.advance(20)));
+    assert!(changes(|store| store.flush(None)));
+    assert!(!changes(|store| store.set(b"k", b"other", None)));
+    assert!(!changes(|store| store.set(&databases::name_in(1, b"new"), b"", None)));
+}
