@@ -206,6 +206,8 @@ pub struct EndpointConfig {
     pub incarnation: u32,
     /// The lives of the others that count at first; zero: none until [`crate::Endpoint::expect_incarnation`].
     pub peer_incarnation: u32,
+    /// Members may be [added](crate::Endpoint::move_members) later: the kernel programs are made for as many as there can be.
+    pub may_grow: bool,
     /// Interface that carries the address; found by itself if not named.
     pub interface: Option<String>,
     /// Who runs the fast path.
@@ -244,6 +246,7 @@ impl EndpointConfig {
             client_keys: None,
             incarnation: 1,
             peer_incarnation: 1,
+            may_grow: false,
             interface: None,
             backend: Backend::Auto,
             offloads: Offloads::ALL,

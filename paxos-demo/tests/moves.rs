@@ -5,7 +5,7 @@ mod common;
 use std::process::{Command, Stdio};
 use std::sync::atomic::AtomicBool;
 
-use common::{StopOnDrop, privileged, program, signal, start, wait_for, write_until};
+use common::{KillOnDrop, StopOnDrop, privileged, program, signal, start, wait_for, write_until};
 use paxos_demo::cli::BackendChoice;
 use paxos_demo::client::Client;
 use paxos_demo::cluster::Spec;
@@ -14,15 +14,6 @@ use paxos_demo::session::Group;
 use paxos_demo::status::RoleName;
 
 const LOST: usize = 2;
-
-struct KillOnDrop(std::process::Child);
-
-impl Drop for KillOnDrop {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
 
 fn another_host_takes_its_place(backend: BackendChoice) {
     let mut spec = Spec::new(3).unwrap();

@@ -5,7 +5,7 @@ mod common;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use common::{PATIENCE, Redis, free_ports, privileged, program, start, wait_for};
+use common::{KillOnDrop, PATIENCE, Redis, free_ports, privileged, program, start, wait_for};
 use paxos_demo::cli::BackendChoice;
 use paxos_demo::cluster::{Cluster, Spec};
 use paxos_demo::config::Durability;
@@ -91,7 +91,7 @@ fn an_observer_on_the_fast_path_follows_and_does_not_count() {
     }
 }
 
-/// As `docs/operating.md` has it: the file first, then each replica again, then the new one.
+/// Also without SIGHUP (`voters.rs`): the file first, then each replica again, then the new one.
 #[test]
 fn one_is_added_to_a_group_that_serves() {
     if !privileged("one_is_added_to_a_group_that_serves") {
@@ -143,14 +143,5 @@ fn one_is_added_to_a_group_that_serves() {
         drop(running);
         std::fs::remove_dir_all(&directory).unwrap();
         std::fs::remove_file(&copy).unwrap();
-    }
-}
-
-struct KillOnDrop(std::process::Child);
-
-impl Drop for KillOnDrop {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
     }
 }

@@ -3,13 +3,19 @@
 mod common;
 
 use std::path::PathBuf;
+use std::process::{Command, Stdio};
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use common::{PATIENCE, StopOnDrop, privileged, program, run, start, stderr, stdout, wait_for, write_until};
+use common::{
+    KillOnDrop, PATIENCE, StopOnDrop, privileged, program, run, signal, start, stderr, stdout, wait_for,
+    write_until,
+};
 use paxos_demo::cli::BackendChoice;
+use paxos_demo::client::Client;
 use paxos_demo::cluster::{Cluster, Spec};
 use paxos_demo::config::Durability;
+use paxos_demo::session::Group;
 use paxos_demo::status::RoleName;
 
 /// `paxos-demo member ...` on the host of replica 0.
@@ -116,5 +122,84 @@ fn voters_change_over_udp() {
 fn voters_change_on_the_fast_path() {
     if privileged("voters_change_on_the_fast_path") {
         voters_change_under_writes(BackendChoice::Ebpf, Durability::Memory);
+    }
+}
+
+/// As `docs/operating.md` has it. Two of which nobody knew take the group over, and no replica is started again.
+fn strangers_take_over(founders: usize, backend: BackendChoice, durability: Durability) {
+    let mut spec = Spec::new(founders).unwrap();
+    (spec.program, spec.backend, spec.durability, spec.authenticated) =
+        (program(), backend, durability, true);
+    let mut cluster = start(spec);
+    let operator = Operator::of(&cluster);
+    let (file, mut config) = (cluster.config_path(), cluster.config().clone());
+    // The last host, which is the clients'. Two members on one host have no fast path.
+    let host = cluster.fabric().expect("virtual hosts").host(founders);
+    config.replicas.extend([7300, 7301].map(|port| std::net::SocketAddr::new(host.addr(), port)));
+    config.observers = 2;
+    config.save(&file).unwrap();
+    let [writer, mut client] =
+        [(); 2].map(|()| Client::over(cluster.client_socket().unwrap(), Group::new(&config)));
+    let new = [founders, founders + 1].map(|id| id.to_string());
+    let _newcomers = new.each_ref().map(|id| {
+        let mut command = Command::new(program());
+        command
+            .args(["replica", "--id", id, "--bootstrap", "--backend", "udp", "--config"])
+            .arg(&file);
+        command
+            .arg("--netns")
+            .arg(host.netns().path())
+            .arg("--data-dir")
+            .arg(file.with_file_name(format!("new-{id}")));
+        KillOnDrop(command.stdin(Stdio::null()).stdout(Stdio::null()).spawn().unwrap())
+    });
+    let stop = &AtomicBool::new(false);
+    let written = std::thread::scope(|scope| {
+        let stop_writing = StopOnDrop(stop);
+        let writer = scope.spawn(move || write_until(stop, writer));
+        for id in 0..founders {
+            let refused = operator.asks(&["add", &new[0]]).unwrap_err();
+            assert!(refused.contains("SIGHUP"), "replica {id} has not read the file: {refused}");
+            signal(cluster.pid(id).unwrap(), libc::SIGHUP);
+        }
+        for id in &new {
+            wait_for("its vote", || operator.asks(&["add", id, "--timeout-s", "30"]).ok());
+        }
+        if backend == BackendChoice::Ebpf {
+            let counted = |name: &str| {
+                let statuses = cluster.statuses(PATIENCE).unwrap();
+                statuses.iter().flatten().filter_map(|status| status.node.verdicts.get(name)).sum::<u64>()
+            };
+            wait_for("the kernel's copies for them", || {
+                (counted("clone_sent") > founders as u64 * counted("carrier")).then_some(())
+            });
+        }
+        for id in 0..founders {
+            wait_for("the end of its vote", || operator.asks(&["remove", &id.to_string()]).ok());
+        }
+        drop(stop_writing);
+        writer.join().expect("no request failed")
+    });
+    (0..founders).for_each(|id| cluster.kill(id).unwrap());
+    client.put(b"last", b"written").unwrap();
+    for key in 0..written {
+        assert_eq!(client.get(&key.to_le_bytes()).unwrap().as_deref(), Some(&b"written"[..]), "{key}");
+    }
+}
+
+#[test]
+fn strangers_take_over_by_udp() {
+    if privileged("strangers_take_over_by_udp") {
+        strangers_take_over(3, BackendChoice::Udp, Durability::Disk);
+    }
+}
+
+#[cfg(feature = "ebpf")]
+#[test]
+fn strangers_take_over_on_the_fast_path() {
+    if privileged("strangers_take_over_on_the_fast_path") {
+        [1, 3]
+            .into_iter()
+            .for_each(|founders| strangers_take_over(founders, BackendChoice::Ebpf, Durability::Memory));
     }
 }

@@ -112,6 +112,9 @@ pub fn installed() -> Result<Vec<Installed>> {
 
 fn describe(maps: &Maps) -> Installed {
     let params = maps.params();
+    // The programs may be made for more.
+    let members =
+        maps.config().map(|config| config.members.iter().filter(|member| member.port_be != 0).count() as u8);
     let leased = params.as_ref().is_some_and(|p| p.lease_required != 0);
     Installed {
         attachments: Vec::new(),
@@ -120,7 +123,10 @@ fn describe(maps: &Maps) -> Installed {
             .as_ref()
             .and(maps.control().zip(maps.config()))
             .map(|(control, config)| gate(&control, &config, leased, monotonic_ns())),
-        identity: params.as_ref().map(identity),
+        identity: params
+            .as_ref()
+            .map(identity)
+            .map(|it| Identity { members: members.unwrap_or(it.members), ..it }),
         counters: maps.counters().unwrap_or_default(),
     }
 }

@@ -166,15 +166,16 @@ impl Table {
 
 impl Watcher {
     /// Fills the words once and goes on from a thread. `own` is who sends, `peers` are (member index, address) of those whose next hops
-    /// are asked for. `at_xdp`: VLANs on the interface matter.
+    /// are asked for, if anybody's ever are. `at_xdp`: VLANs on the interface matter.
     pub(crate) fn start(
         ifindex: u32,
         own: SocketAddr,
-        peers: Vec<(usize, SocketAddr)>,
+        peers: Option<Vec<(usize, SocketAddr)>>,
         sink: Arc<dyn NextHops>,
         at_xdp: bool,
     ) -> Result<Self> {
-        let groups = if peers.is_empty() { &GROUPS[..1] } else { &GROUPS[..] };
+        let groups = if peers.is_none() { &GROUPS[..1] } else { &GROUPS[..] };
+        let peers = peers.unwrap_or_default();
         // Subscribe before the first look, so that no change falls between.
         let events = Netlink::subscribe(NETLINK_ROUTE, groups).map_err(Error::io("netlink subscription"))?;
         let netlink = Netlink::open().map_err(Error::io("netlink socket"))?;
@@ -192,7 +193,7 @@ impl Watcher {
         Ok(Self { orders, thread: Some(thread) })
     }
 
-    /// A peer has another address from now on.
+    /// A peer has another address, or its first one, from now on.
     pub(crate) fn move_peer(&self, peer: usize, to: SocketAddr) {
         self.orders.moved.lock().unwrap_or_else(PoisonError::into_inner).push((peer, to));
         self.orders.ring();
@@ -230,7 +231,13 @@ fn follow(mut table: Table, mut events: Netlink, orders: &Orders) {
         let moved = if told { orders.take_moved() } else { Vec::new() };
         table.ifindex = orders.ifindex.load(Ordering::Relaxed);
         for (peer, to) in &moved {
-            table.peers.iter_mut().filter(|(known, _)| known == peer).for_each(|(_, addr)| *addr = *to);
+            match table.peers.iter_mut().find(|(known, _)| known == peer) {
+                Some((_, addr)) => *addr = *to,
+                None => {
+                    table.peers.push((*peer, *to));
+                    table.via.push(None);
+                }
+            }
         }
         let protected = fds[2].revents != 0;
         if protected {

@@ -88,6 +88,16 @@ impl Drop for StopOnDrop<'_> {
     }
 }
 
+/// A process that ends with its test.
+pub struct KillOnDrop(pub std::process::Child);
+
+impl Drop for KillOnDrop {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
 /// Writes numbers, each as a key, until it is told to stop; how many. No write may fail.
 pub fn write_until(stop: &AtomicBool, mut client: Client) -> u32 {
     let mut written = 0_u32;

@@ -32,6 +32,11 @@ impl Absence {
             look_at: now,
         }
     }
+
+    pub(super) fn add_member(&mut self, now: u64) {
+        self.heard_at.push(now);
+        self.asked_at.push(NEVER);
+    }
 }
 
 impl<M: StateMachine> Replica<M> {

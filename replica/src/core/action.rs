@@ -238,8 +238,8 @@ pub enum Warning {
     },
     /// Members were added while this one was away.
     #[error(
-        "replica {0} votes, and the cluster.toml of this one does not name it, so the two do not hear each other: start this one again with \
-         the file of the others"
+        "replica {0} votes, and the cluster.toml of this one does not name it, so the two do not hear each other: have this one read \
+         the file of the others (SIGHUP)"
     )]
     UnknownVoter(ReplicaId),
     /// A question was refused: the state machine panicked at it.

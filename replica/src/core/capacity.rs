@@ -28,6 +28,10 @@ impl Capacity {
         Self { state_bytes: vec![UNBOUNDED; members], refused: 0, told: false }
     }
 
+    pub(super) fn add_member(&mut self) {
+        self.state_bytes.push(UNBOUNDED);
+    }
+
     /// The least of all that vote, and whose it is.
     fn least(&self, voters: ReplicaSet) -> (u64, ReplicaId) {
         let held = voters.iter().filter_map(|voter| Some((*self.state_bytes.get(voter.index())?, voter)));

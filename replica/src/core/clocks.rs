@@ -35,6 +35,10 @@ impl Clocks {
         Self { origins: vec![None; members], told: ReplicaSet::EMPTY, ask_at: 0 }
     }
 
+    pub(super) fn add_member(&mut self) {
+        self.origins.push(None);
+    }
+
     /// What a member's clock shows now, 0 if it does not know.
     pub fn set(&mut self, member: ReplicaId, now: u64, unix_ms: u64) {
         let Some(known) = self.origins.get_mut(member.index()) else { return };

@@ -27,6 +27,10 @@ impl Contact {
         }
     }
 
+    pub(super) fn add_member(&mut self) {
+        self.heard.push(0);
+    }
+
     /// Anything that a member sent in its current life, and had not sent before.
     pub fn hear(&mut self, now: u64, from: ReplicaId) {
         if let Some(at) = self.heard.get_mut(from.index()) {

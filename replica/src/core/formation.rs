@@ -75,6 +75,13 @@ impl Formation {
         }
     }
 
+    pub(super) fn add_member(&mut self, now: u64, config: &ReplicaConfig) {
+        self.met.push(config.met.get(self.met.len()).copied().unwrap_or(0));
+        self.incarnations.push(0);
+        self.heard_of.push(0);
+        (self.hello_at, self.hello_interval_ns) = (now, config.hello_ns);
+    }
+
     pub(super) fn incarnation(&self, id: ReplicaId) -> Option<u32> {
         self.incarnations.get(id.index()).copied().filter(|incarnation| *incarnation != 0)
     }

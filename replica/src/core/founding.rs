@@ -41,6 +41,10 @@ impl Foundings {
         Self { said: vec![Said::default(); members], others: ReplicaSet::EMPTY }
     }
 
+    pub(super) fn add_member(&mut self) {
+        self.said.push(Said::default());
+    }
+
     fn of(&mut self, member: ReplicaId, life: u32) -> &mut Said {
         let said = &mut self.said[member.index()];
         if said.life != life {

@@ -39,6 +39,10 @@ impl Vows {
         Self(vec![(0, 0); members])
     }
 
+    pub(super) fn add_member(&mut self) {
+        self.0.push((0, 0));
+    }
+
     pub(super) fn set(&mut self, member: ReplicaId, incarnation: u32, ns: u64) {
         let known = &mut self.0[member.index()];
         if incarnation >= known.0 {

@@ -82,6 +82,7 @@ mod recent;
 mod recovery;
 mod repeats;
 mod resend;
+mod settings;
 mod start;
 mod suspicion;
 #[cfg(test)]
@@ -444,15 +445,6 @@ impl<M: StateMachine> Replica<M> {
     /// The configuration.
     pub fn config(&self) -> &ReplicaConfig {
         &self.config
-    }
-
-    /// Changes times and batching from now on.
-    pub fn set_pace(&mut self, change: impl FnOnce(&mut ReplicaConfig)) {
-        change(&mut self.config);
-        if let Role::Leader(leader) = &mut self.role {
-            leader.batcher.set_batching(self.config.batching);
-            leader.resender.set_pace(&self.config);
-        }
     }
 
     /// Time never goes back, whatever the driver's clock does.

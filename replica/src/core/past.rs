@@ -163,6 +163,10 @@ impl Pasts {
         Self { own, inquiries, held_by_all: OpNumber(0), has_forgotten }
     }
 
+    pub(super) fn add_member(&mut self) {
+        self.inquiries.push(Inquiry::default());
+    }
+
     /// All members hold this.
     pub(super) fn held_by_all(&mut self, op: OpNumber) {
         self.held_by_all = self.held_by_all.max(op);

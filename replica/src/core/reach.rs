@@ -23,6 +23,10 @@ impl Reach {
         Self { payload_bytes: vec![most; members], most, told: false }
     }
 
+    pub(super) fn add_member(&mut self) {
+        self.payload_bytes.push(self.most);
+    }
+
     fn of(&self, member: ReplicaId) -> usize {
         // A command must not take more ops than fit in flight: it takes half of them at most, in its longest parts.
         let least = TRAVEL_BYTES + (self.most - TRAVEL_BYTES).div_ceil(2);

@@ -51,6 +51,10 @@ impl Recovery {
         recovery
     }
 
+    pub(super) fn add_member(&mut self) {
+        self.answers.push(None);
+    }
+
     /// Once more in the same life: answers to an earlier attempt are not for this one.
     pub(super) fn again(now: u64, config: &ReplicaConfig) -> Self {
         let mut recovery = Self::new(now, config);

@@ -38,6 +38,22 @@ struct Progress {
     go_on_at: u64,
 }
 
+impl Progress {
+    fn new(interval_ns: u64) -> Self {
+        Self {
+            known: false,
+            acked: OpNumber(0),
+            progressed: false,
+            due: NEVER,
+            interval_ns,
+            repaired: OpNumber(0),
+            repaired_at: 0,
+            asked_upto: OpNumber(0),
+            go_on_at: NEVER,
+        }
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Resender {
     peers: Vec<Progress>,
@@ -54,19 +70,8 @@ pub(super) struct Resender {
 
 impl Resender {
     pub(super) fn new(config: &ReplicaConfig, inherited: OpNumber) -> Self {
-        let peer = Progress {
-            known: false,
-            acked: OpNumber(0),
-            progressed: false,
-            due: NEVER,
-            interval_ns: config.resend_ns,
-            repaired: OpNumber(0),
-            repaired_at: 0,
-            asked_upto: OpNumber(0),
-            go_on_at: NEVER,
-        };
         Self {
-            peers: vec![peer; config.everybody()],
+            peers: vec![Progress::new(config.resend_ns); config.everybody()],
             me: config.me,
             interval_ns: config.resend_ns,
             interval_max_ns: config.resend_max_ns,
@@ -76,6 +81,10 @@ impl Resender {
             probe_batches: config.probe_batches,
             inherited,
         }
+    }
+
+    pub(super) fn add_member(&mut self) {
+        self.peers.push(Progress::new(self.interval_ns));
     }
 
     /// Other times from now on.

@@ -45,6 +45,11 @@ impl ViewChange {
             .min(self.give_up_at)
             .min(self.fetch.as_ref().map_or(NEVER, |fetch| fetch.ask_at))
     }
+
+    pub(super) fn add_member(&mut self) {
+        self.seen.push(NEVER);
+        self.votes.push(None);
+    }
 }
 
 impl<M: StateMachine> Replica<M> {

@@ -69,11 +69,13 @@ pub enum Waits {
 pub enum Obstacle {
     /// Nobody has this index.
     #[error(
-        "there is no replica {0}: add it to cluster.toml with `votes = false`, and start every replica again with that"
+        "there is no replica {0}: add it to cluster.toml with `votes = false`, and have every replica read that (SIGHUP)"
     )]
     Unknown(ReplicaId),
     /// Another member has an older cluster.toml.
-    #[error("replica {to} does not know replica {member}: start it again with a cluster.toml that names it")]
+    #[error(
+        "replica {to} does not know replica {member}: have it read a cluster.toml that names it (SIGHUP)"
+    )]
     Stranger {
         /// Who is to vote.
         member: ReplicaId,
@@ -104,6 +106,10 @@ pub(super) struct Changeable(Vec<(u32, u8)>);
 impl Changeable {
     pub fn new(members: usize) -> Self {
         Self(vec![(0, 0); members])
+    }
+
+    pub(super) fn add_member(&mut self) {
+        self.0.push((0, 0));
     }
 
     pub fn set(&mut self, member: ReplicaId, incarnation: u32, members: u8) {
@@ -141,6 +147,10 @@ impl<M: StateMachine> Replica<M> {
             return VoteChange::UnderWay(Waits::Release(old));
         }
         if let Some(obstacle) = self.obstacle(member, voters) {
+            if let Obstacle::Stranger { to, .. } = obstacle {
+                // Its word that it knows by now may be lost.
+                self.say_hello(to);
+            }
             // Who follows a new leader may not have said so yet.
             let is_new = matches!(&self.role, Role::Leader(leader) if self.now < leader.since + self.config.step_down_ns);
             let is_passing = is_new && matches!(obstacle, Obstacle::Quorum { .. });

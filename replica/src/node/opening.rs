@@ -290,6 +290,7 @@ fn endpoint_config(group: &ClusterConfig, id: ReplicaId, incarnation: u32) -> En
     endpoint.incarnation = incarnation;
     // Known by introduction only (formation.rs).
     endpoint.peer_incarnation = 0;
+    endpoint.may_grow = true;
     endpoint.offloads = offloads;
     endpoint.log_slots = group.log_slots;
     endpoint.payload_bytes_max = Some(group.payload_bytes_max as usize);

@@ -1,4 +1,4 @@
-//! A member reads its cluster.toml again, without a pause: addresses of others, timeouts, batching, memory, log level.
+//! A member reads its cluster.toml again, without a pause: new members, addresses of others, timeouts, batching, memory, log level.
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};
@@ -164,8 +164,8 @@ impl SettingsSource {
 }
 
 fn moved(before: &[SocketAddr], now: &[SocketAddr]) -> Vec<String> {
-    let moved = before.iter().zip(now).enumerate().filter(|(_, (before, now))| before != now);
-    moved.map(|(member, (_, now))| format!("replica {member} is at {now}")).collect()
+    let moved = now.iter().enumerate().filter(|(member, now)| before.get(*member) != Some(now));
+    moved.map(|(member, now)| format!("replica {member} is at {now}")).collect()
 }
 
 fn check(old: &ClusterConfig, new: &ClusterConfig, me: ReplicaId) -> Result<(), Refused> {
@@ -180,7 +180,7 @@ fn check(old: &ClusterConfig, new: &ClusterConfig, me: ReplicaId) -> Result<(), 
         return Err(Refused::Fixed(what));
     }
     let at_start = [
-        ("the number of replicas without a vote", old.observers != new.observers),
+        ("how many replicas there are, if they are fewer,", old.observers > new.observers),
         ("this replica's own address", old.replicas.get(me.index()) != new.replicas.get(me.index())),
         ("key_file", old.key_file != new.key_file),
         ("client_key_file", old.client_key_file != new.client_key_file),

@@ -113,11 +113,12 @@ impl FastPath for Ebpf {
     }
 
     fn move_member(&mut self, member: ReplicaId, to: SocketAddr) {
+        self.members.resize(self.members.len().max(member.index() + 1), to);
         self.members[member.index()] = to;
         self.config.write_member(&self.config_of(View(0), ReplicaId(0)), member.index());
         // Copies for it would go to the neighbour that it had.
         self.control.next_hop(member.index()).store(0, Ordering::Release);
-        if let Some(watcher) = &self.watcher {
+        if let Some(watcher) = self.watcher.as_ref().filter(|_| self.broadcast) {
             watcher.move_peer(member.index(), to);
         }
     }

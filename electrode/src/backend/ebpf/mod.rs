@@ -33,7 +33,7 @@ use crate::auth::{Key, Keys};
 use crate::config::{Acks, EndpointConfig, Hook, TcMechanism};
 use crate::error::{Error, Result};
 use crate::net::{Interface, NextHops, Watcher};
-use crate::types::{OpNumber, ReplicaId, ReplicaSet, View};
+use crate::types::{OpNumber, ReplicaId, View};
 use crate::words::GateWord;
 
 /// Multicast destination of the carrier; the egress program re-addresses it, so it never leaves (L7).
@@ -158,6 +158,10 @@ impl Ebpf {
         if leased || crate::clock::is_boot_shifted() {
             params.answers = 0;
         }
+        if config.may_grow {
+            // Those that are not there yet have neither address nor incarnation, so nothing counts in their name (F4).
+            params.members = crate::abi::MEMBERS_MAX as u8;
+        }
         // A number that nobody can know.
         params.answer_seed = RandomState::new().build_hasher().finish();
         let Object { tx, rx_tc, rx_xdp, maps } = Object::load(&params)?;
@@ -166,8 +170,8 @@ impl Ebpf {
         let hooks = Hooks::attach(config.hook, interface, [rx_tc, rx_xdp], tx, tc)?;
         let at_xdp = hooks.hook != Hook::Tc;
         ebpf.hooks = Some(hooks);
-        let copied = if config.offloads.broadcast { config.peers() } else { ReplicaSet::EMPTY };
-        let peers = copied.iter().map(|p| (p.index(), config.members[p.index()])).collect();
+        let peers = config.peers().iter().map(|p| (p.index(), config.members[p.index()]));
+        let peers = config.offloads.broadcast.then(|| peers.collect());
         let sink = Arc::new(HopWords(Arc::clone(&ebpf.control)));
         ebpf.watcher = Some(Watcher::start(interface.index, config.addr(), peers, sink, at_xdp)?);
         Ok(ebpf)

@@ -74,6 +74,7 @@ pub fn names() {
         keys,
         incarnation,
         peer_incarnation,
+        may_grow: false,
         interface,
         backend,
         offloads,

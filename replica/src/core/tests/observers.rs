@@ -90,3 +90,37 @@ fn whoever_comes_without_a_memory_is_taken() {
     let actions = drain(&mut leader);
     assert!(matches!(sent(&actions, OBSERVER)[..], [PeerMessage::Welcome { .. }, ..]), "{actions:?}");
 }
+
+#[test]
+fn one_that_is_added_is_heard_in_every_role_and_counts_for_nothing() {
+    let mut candidate = following(3);
+    candidate.on_peer_message(0, id(2), life(2), PeerMessage::StartViewChange { view: View(1) });
+    candidate.on_frozen(0, 0);
+    let memory = Memory::View { view: View(0), last_normal_view: View(0) };
+    let recovering = Replica::start(0, config(2, 3), memory).unwrap();
+    for mut replica in
+        [Replica::new(0, config(0, 3)).unwrap(), leading(3), following(3), candidate, recovering]
+    {
+        let role = replica.status().role;
+        replica.add_member(0);
+        introduce(&mut replica, 0, OBSERVER);
+        let met = Action::ExpectIncarnation { peer: id(OBSERVER), incarnation: life(OBSERVER) };
+        assert!(drain(&mut replica).contains(&met), "{role:?}");
+        let (view, nonce) = (replica.view(), u64::from(life(2)) << 32 | 1);
+        let vote = crate::wire::peer::Vote { last_normal_view: View(0), last_op: op(0), commit: op(0) };
+        for message in [
+            PeerMessage::Host { unix_ms: 1, state_bytes: 1 },
+            PeerMessage::Vow { ns: 1 },
+            PeerMessage::Suspect { view },
+            PeerMessage::StartViewChange { view },
+            PeerMessage::DoViewChange { view, vote },
+            PeerMessage::RecoveryResponse { nonce, view, start: None },
+            PeerMessage::NeedPrepares { view, have: op(0), upto: op(1) },
+        ] {
+            replica.on_member_heard(0, id(OBSERVER), life(OBSERVER));
+            replica.on_peer_message(0, id(OBSERVER), life(OBSERVER), message);
+        }
+        replica.on_tick(100 * MS);
+        assert_eq!(replica.status().role, role);
+    }
+}

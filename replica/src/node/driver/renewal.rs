@@ -43,6 +43,11 @@ impl<M: StateMachine> Driver<M> {
         match settings.renew(me, &mut self.endpoint) {
             Ok(None) => {}
             Ok(Some((group, changes))) => {
+                for _ in self.replica.config().everybody()..group.replicas.len() {
+                    self.replica.add_member(self.endpoint.now_ns());
+                }
+                let before = std::mem::replace(&mut self.peers, self.replica.config().others());
+                self.inbox.ways.doubt(self.peers.difference(before));
                 self.replica.set_pace(|config| pace(config, group));
                 if let Some(inside) = &self.inbox.inside {
                     inside.look_for(Duration::from_micros(group.timeouts.busy_poll_us));
