@@ -141,11 +141,9 @@ fn strangers_take_over(founders: usize, backend: BackendChoice, durability: Dura
     let [writer, mut client] =
         [(); 2].map(|()| Client::over(cluster.client_socket().unwrap(), Group::new(&config)));
     let new = [founders, founders + 1].map(|id| id.to_string());
-    let _newcomers = new.each_ref().map(|id| {
+    let newcomers = new.each_ref().map(|id| {
         let mut command = Command::new(program());
-        command
-            .args(["replica", "--id", id, "--bootstrap", "--backend", "udp", "--config"])
-            .arg(&file);
+        command.args(["replica", "--id", id, "--bootstrap", "--backend", "udp", "--config"]).arg(&file);
         command
             .arg("--netns")
             .arg(host.netns().path())
@@ -173,6 +171,16 @@ fn strangers_take_over(founders: usize, backend: BackendChoice, durability: Dura
             wait_for("the kernel's copies for them", || {
                 (counted("clone_sent") > founders as u64 * counted("carrier")).then_some(())
             });
+        }
+        if founders == 1 {
+            // It began alone, and is needed now while another one is away.
+            signal(newcomers[1].0.id(), libc::SIGSTOP);
+            for (sent, said) in [(libc::SIGTERM, "still needed"), (libc::SIGURG, "not stopping")] {
+                signal(cluster.pid(0).unwrap(), sent);
+                let log = file.with_file_name("replica-0.log");
+                wait_for(said, || std::fs::read_to_string(&log).unwrap().contains(said).then_some(()));
+            }
+            signal(newcomers[1].0.id(), libc::SIGCONT);
         }
         for id in 0..founders {
             wait_for("the end of its vote", || operator.asks(&["remove", &id.to_string()]).ok());

@@ -50,7 +50,9 @@ pub(super) fn attend(mut signals: Signals, id: usize, mut others: Option<Client>
             if signal != Some(SIGTERM) || asked.stop.load(Ordering::Relaxed) {
                 break;
             }
-            match others.as_mut().and_then(|others| await_others(others, id, &mut signals, &asked.said)) {
+            // One that began alone may have company by now.
+            let others = others.as_mut().filter(|others| others.group().members().len() > 1);
+            match others.and_then(|others| await_others(others, id, &mut signals, &asked.said)) {
                 None => asked.stop.store(true, Ordering::Relaxed),
                 Some(TAKEN_BACK) => {
                     say(&asked.said, Leaving::No);

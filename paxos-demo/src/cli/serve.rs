@@ -174,9 +174,7 @@ pub fn run_replica(args: &ReplicaArgs) -> Result<(), ServeError> {
             .map_err(|e| ServeError::Netns { path: path.clone(), reason: e.to_string() })?;
     }
     privileges::prepare(args.user.as_deref())?;
-    let others = (config.durability == Durability::Memory && members > 1)
-        .then(|| Client::open(group.clone()))
-        .transpose();
+    let others = (config.durability == Durability::Memory).then(|| Client::open(group.clone())).transpose();
     let leave = others
         .and_then(|others| leave::attend(signals, args.id.into(), others))
         .map_err(|source| ServeError::Io { what: "signal handler", source })?;

@@ -153,7 +153,9 @@ impl<M: StateMachine> Replica<M> {
             }
             // Who follows a new leader may not have said so yet.
             let is_new = matches!(&self.role, Role::Leader(leader) if self.now < leader.since + self.config.step_down_ns);
-            let is_passing = is_new && matches!(obstacle, Obstacle::Quorum { .. });
+            // And who is gone counts as there, once this change has begun a view.
+            let may_be_gone = self.view >= CHANGEABLE && matches!(obstacle, Obstacle::Stranger { .. });
+            let is_passing = is_new && (may_be_gone || matches!(obstacle, Obstacle::Quorum { .. }));
             return if is_passing {
                 VoteChange::UnderWay(Waits::Others)
             } else {
@@ -220,6 +222,10 @@ impl<M: StateMachine> Replica<M> {
         let ops = self.lacks(member);
         // Parts of a command stay together.
         let is_whole = !leader.batcher.next_holds_part();
+        if votes && ops > 0 && leader.rounds.is_empty() && leader.batcher.queued_ops() == 0 {
+            // What came by a snapshot is acknowledged with the next op.
+            self.prepare_barrier();
+        }
         if votes && ops > 0 { Some(Waits::Log { member, ops }) } else { (!is_whole).then_some(Waits::Other) }
     }
 

@@ -180,7 +180,7 @@ fn check(old: &ClusterConfig, new: &ClusterConfig, me: ReplicaId) -> Result<(), 
         return Err(Refused::Fixed(what));
     }
     let at_start = [
-        ("how many replicas there are, if they are fewer,", old.observers > new.observers),
+        ("a list of replicas from which one was taken out", old.observers > new.observers),
         ("this replica's own address", old.replicas.get(me.index()) != new.replicas.get(me.index())),
         ("key_file", old.key_file != new.key_file),
         ("client_key_file", old.client_key_file != new.client_key_file),
@@ -190,7 +190,8 @@ fn check(old: &ClusterConfig, new: &ClusterConfig, me: ReplicaId) -> Result<(), 
         ("read_leases", old.read_leases != new.read_leases),
         ("kernel_reads", old.kernel_reads != new.kernel_reads),
     ];
-    for member in 0..old.replicas.len().min(new.replicas.len()) {
+    // Those who joined later are known by their index alone.
+    for member in 0..old.voters() {
         let (first, to) = (old.identity(member), new.replicas[member]);
         if new.identity(member) != first {
             return Err(Refused::Unknown { member, to, first });
@@ -238,6 +239,18 @@ mod tests {
         let own = "address = \"10.0.0.9:7100\"\nfirst_address = \"10.0.0.1:7100\"";
         let refused = refusal(|file| file.replace("address = \"10.0.0.1:7100\"", own)).unwrap();
         assert_eq!(refused, "this replica's own address changes only when this replica starts");
+    }
+
+    #[test]
+    fn a_newcomer_may_come_and_have_its_address_corrected() {
+        let with = |host| {
+            format!("{FILE}[[replicas]]\nindex = 2\naddress = \"10.0.0.{host}:7100\"\nvotes = false\n")
+        };
+        let [without, wrong, right] =
+            [FILE.to_owned(), with(33), with(3)].map(|text| ClusterConfig::parse(&text).unwrap());
+        let taken = [(&without, &wrong), (&wrong, &right), (&right, &without)]
+            .map(|(old, new)| check(old, new, ReplicaId(0)).is_ok());
+        assert_eq!(taken, [true, true, false]);
     }
 
     #[test]

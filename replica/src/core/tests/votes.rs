@@ -104,6 +104,8 @@ fn who_lacks_ops_gets_its_vote_once_it_has_them() {
     drain(&mut replica);
     let lacks = VoteChange::UnderWay(Waits::Log { member: id(NEWCOMER), ops: window / 2 });
     assert_eq!(replica.change_vote(0, id(NEWCOMER), true, false), lacks);
+    let has_an_op = drain(&mut replica).iter().any(|action| matches!(action, Action::Prepare { .. }));
+    assert!(has_an_op, "in an idle group it would have nothing to acknowledge");
     replica.on_acked(id(NEWCOMER), replica.commit());
     assert_eq!(replica.change_vote(0, id(NEWCOMER), true, false), VoteChange::UnderWay(Waits::Commit));
 }
@@ -144,6 +146,16 @@ fn nothing_changes_before_every_member_that_is_there_knows_of_changes() {
         knows(&mut replica, old);
     }
     assert_eq!(replica.change_vote(0, id(NEWCOMER), true, true), VoteChange::Possible);
+}
+
+#[test]
+fn one_that_is_gone_need_not_know_who_replaces_it() {
+    let mut replica = changeable_leader();
+    from(&mut replica, 0, 2, PeerMessage::Voters { who: founders(), members: 3 });
+    assert_eq!(replica.change_vote(0, id(NEWCOMER), true, false), VoteChange::UnderWay(Waits::Others));
+    let later = replica.config().step_down_ns + 1;
+    [1, NEWCOMER].into_iter().for_each(|peer| replica.on_member_heard(later, id(peer), life(peer)));
+    assert_eq!(replica.change_vote(later, id(NEWCOMER), true, true), VoteChange::Possible);
 }
 
 #[test]
