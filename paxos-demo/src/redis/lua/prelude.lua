@@ -34,10 +34,13 @@ function string.rep(text, times) return text == '' and '' or rep(text, times) en
 -- more items than this fits a script's memory, but one with holes may say that it has.
 local function near(place)
     if place and not (place + 0 >= -2 ^ 22 and place + 0 <= 2 ^ 22) then error('position out of bounds', 3) end
-    return place
 end
 local insert, remove, sort, items = table.insert, table.remove, table.sort, unpack
-function unpack(from, first, last) return items(from, near(first), near(last or #from)) end
+function unpack(from, ...)
+    local first, last = ...
+    near(first) near(last or #from)
+    return items(from, ...)
+end
 function table.remove(from, ...) near(#from) return remove(from, ...) end
 function table.insert(into, ...)
     if select('#', ...) > 1 then near(#into) near(...) end
@@ -105,7 +108,7 @@ end
 
 -- What `redis.call` raises is caught as a text.
 local function caught(done, ...)
-    if not done and type((...)) == 'table' and (...).err then return done, (...).err end
+    if not done and type((...)) == 'table' and type((...).err) == 'string' then return done, (...).err end
     return done, ...
 end
 function globals.pcall(...) return caught(pcall(...)) end

@@ -55,7 +55,7 @@ fn values_are_told_as_redis_tells_them() {
         ("return math.random(7, 7) + math.random(1)", ":8"),
         ("redis.call('set', 'k', 0.1) return redis.call('get', 'k')", "0.1"),
         ("redis.call('set', 'k', 1) return redis.call('getdel', 'k')", "1"),
-        ("local t = {} for i = 1, 7900 do t[i] = 'n' end return redis.call('exists', unpack(t))", ":7900"),
+        ("local t = {} for i = 1, 7999 do t[i] = 'n' end return redis.call('exists', unpack(t))", ":7999"),
     ] {
         assert_eq!(reply(source), expected, "{source}");
     }
