@@ -7,7 +7,7 @@
 //!
 //! | file | |
 //! |---|---|
-//! | [`wire`], `inline` | bytes to arguments, replies to bytes; bounded |
+//! | [`wire`], `inline`, `reply` | bytes to arguments, replies to bytes; bounded |
 //! | [`doors`], [`certificate`] | TCP, TLS and Unix sockets |
 //! | [`connection`] | one client's bytes, requests and limits |
 //! | `catalog` | every command, and who executes it |
@@ -41,6 +41,7 @@ pub mod passwords;
 pub mod pipeline;
 mod rehearsal;
 pub mod remote;
+mod reply;
 mod sandbox;
 pub mod scripts;
 mod transaction;

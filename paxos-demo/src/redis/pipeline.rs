@@ -14,8 +14,8 @@
 
 use super::command::{Refusal, Shape};
 use super::remote::Remote;
+use super::reply::{Protocol, Reply, write_bulk, write_reply};
 use super::transaction::TOO_NEW;
-use super::wire::{Protocol, Reply, write_bulk, write_reply};
 use crate::store::session::RequestError;
 use crate::store::{
     COMMAND_HEADER_BYTES, COMMANDS_MAX, Command, Failure, Outcome, SHORT_COMMANDS_MAX, Strings,
