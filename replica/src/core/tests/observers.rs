@@ -93,10 +93,13 @@ fn whoever_comes_without_a_memory_is_taken() {
 
 #[test]
 fn one_that_is_added_is_heard_in_every_role_and_counts_for_nothing() {
+    // Only in such views is anybody listened to who did not found the group.
+    let late = View(crate::core::electorate::CHANGEABLE.0 + 1);
     let mut candidate = following(3);
-    candidate.on_peer_message(0, id(2), life(2), PeerMessage::StartViewChange { view: View(1) });
+    candidate.on_peer_message(0, id(0), life(0), PeerMessage::StartViewChange { view: late });
     candidate.on_frozen(0, 0);
-    let memory = Memory::View { view: View(0), last_normal_view: View(0) };
+    assert_eq!(candidate.status().role, RoleName::ViewChange);
+    let memory = Memory::View { view: late, last_normal_view: late };
     let recovering = Replica::start(0, config(2, 3), memory).unwrap();
     for mut replica in
         [Replica::new(0, config(0, 3)).unwrap(), leading(3), following(3), candidate, recovering]
