@@ -129,9 +129,14 @@ impl Endpoint {
         if self.wait.is_none() {
             return Ok(false);
         }
-        self.look_around();
         let quiet = (1..=QUIET_EVENTS).contains(&std::mem::take(&mut self.events_since_wait));
         Ok(!self.look(quiet, look_max.min(self.config.busy_poll)) && self.arm(patience))
+    }
+
+    /// All that [`Endpoint::wait`] does after it has slept: disarms the doorbells, and looks now and then whether the network has changed.
+    pub fn wake_up(&mut self) {
+        self.path.disarm();
+        self.look_around();
     }
 
     /// Sends what is queued and sleeps until there is something to poll, or the timeout is over.
@@ -142,7 +147,7 @@ impl Endpoint {
         let fd = self.fd().as_raw_fd();
         let result = epoll_wait(fd, timeout);
         self.stats.waits += 1;
-        self.path.disarm();
+        self.wake_up();
         match result {
             Err(e) if e.kind() != io::ErrorKind::Interrupted => Err(Error::io("epoll_wait")(e)),
             _ => Ok(()),

@@ -90,7 +90,7 @@ impl<M: StateMachine> Seat<M> {
     fn own_turn(&mut self, may_look: bool, stop: &AtomicBool) -> Result<Option<Duration>, DriverError> {
         let Self { driver, wakes_at, failure } = self;
         if wakes_at.take().is_some() {
-            driver.endpoint.disarm();
+            driver.endpoint.wake_up();
             driver.inbox.inside.iter_mut().for_each(Inside::get_up);
         }
         failure.take().map_or(Ok(()), Err)?;
