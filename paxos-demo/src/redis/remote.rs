@@ -141,7 +141,8 @@ impl Remote {
             }
             _ => session,
         };
-        session.begin(group, command, Instant::now());
+        let mut now = Instant::now();
+        session.begin(group, command, now);
         let mut step = Step::Send;
         loop {
             let until = match step {
@@ -159,6 +160,18 @@ impl Remote {
                     match near {
                         Some((member, place)) if *member == session.target() => {
                             session.packets().for_each(|packet| place.send(packet));
+                            if let Some(reply) = place.receive_at_once()
+                                && let Ok(packet) = Packet::parse(&reply)
+                            {
+                                // A client that is always answered so must not keep the thread to itself.
+                                tokio::task::consume_budget().await;
+                                step = session.on_packet(group, &packet, now);
+                                if let Step::Done = step {
+                                    return Ok(session.take_result(&packet));
+                                }
+                                now = Instant::now();
+                                continue;
+                            }
                         }
                         _ => {
                             let target = group.members()[session.target()];
@@ -193,7 +206,7 @@ impl Remote {
                 },
                 () = timer.as_mut() => None,
             };
-            let now = Instant::now();
+            now = Instant::now();
             step = match heard {
                 Some(packet) => match session.on_packet(group, &packet, now) {
                     Step::Done => return Ok(session.take_result(&packet)),

@@ -217,11 +217,6 @@ impl<M: StateMachine> Driver<M> {
 
     /// One round of all that there is to do. How long to sleep then, and what to be woken for; `None`: not at all.
     pub fn step(&mut self) -> Result<Option<(Duration, Patience)>, DriverError> {
-        self.step_with(POLL_BUDGET)
-    }
-
-    /// The same, that takes so many datagrams at most.
-    fn step_with(&mut self, datagrams: usize) -> Result<Option<(Duration, Patience)>, DriverError> {
         if self.saving.next.is_some() {
             self.act()?;
             if self.saving.next.is_some() {
@@ -229,7 +224,7 @@ impl<M: StateMachine> Driver<M> {
                 return Ok(None);
             }
         }
-        let events = self.poll(datagrams)?;
+        let events = self.poll()?;
         self.tick();
         self.attend();
         self.grant_wishes()?;
@@ -283,8 +278,7 @@ impl<M: StateMachine> Driver<M> {
             self.endpoint.count_events(reception.take_jobs(&self.replica));
             reception.look_after_calls(&self.replica);
         }
-        let now = self.endpoint.now_ns();
-        let inside = self.inbox.take_inside(&mut self.replica, now);
+        let inside = self.inbox.take_inside(&mut self.replica, self.way.since);
         if inside > 0 {
             self.endpoint.count_events(inside);
             self.read();
@@ -315,7 +309,7 @@ impl<M: StateMachine> Driver<M> {
         Ok(own)
     }
 
-    fn poll(&mut self, datagrams: usize) -> Result<usize, DriverError> {
+    fn poll(&mut self) -> Result<usize, DriverError> {
         if let Some(reception) = &mut self.inbox.reception {
             reception.look_at_clock();
         }
@@ -323,11 +317,7 @@ impl<M: StateMachine> Driver<M> {
         self.way.since = now;
         self.replica.set_wall_clock(self.endpoint.unix_ms());
         self.look_around();
-        let Self { endpoint, replica, inbox, storage, .. } = self;
-        let mut taking = Taking { replica, storage: &mut **storage, inbox, now, kept: Ok(()) };
-        let polled = endpoint.elec_poll_message(datagrams, &mut |event| taking.take(&event));
-        taking.kept?;
-        let events = polled?;
+        let events = self.take_events(now, POLL_BUDGET)?;
         self.look_at_storage(now)?;
         if let Some((op, bytes)) = self.encoder.take() {
             self.replica.on_snapshot(now, op, bytes);
@@ -343,6 +333,15 @@ impl<M: StateMachine> Driver<M> {
             ));
         }
         Ok(events)
+    }
+
+    /// Hands the replica what the kernel has done, and so many datagrams at most.
+    fn take_events(&mut self, now: u64, datagrams: usize) -> Result<usize, DriverError> {
+        let Self { endpoint, replica, inbox, storage, .. } = self;
+        let mut taking = Taking { replica, storage: &mut **storage, inbox, now, kept: Ok(()) };
+        let polled = endpoint.elec_poll_message(datagrams, &mut |event| taking.take(&event));
+        taking.kept?;
+        Ok(polled?)
     }
 
     fn look_at_storage(&mut self, now: u64) -> Result<(), DriverError> {

@@ -5,7 +5,7 @@
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -25,6 +25,8 @@ const MANY: usize = 64;
 const FEW: usize = 2;
 /// Looks for a request before the CPU is offered to others again, which takes as long as a look.
 const LOOKS_AT_ONCE: usize = 8;
+/// A client whose last so many datagrams were the only ones waits for no company.
+const ALONE_AFTER: usize = 8;
 
 fn lock<T>(held: &Mutex<T>) -> MutexGuard<'_, T> {
     held.lock().unwrap_or_else(PoisonError::into_inner)
@@ -47,6 +49,8 @@ struct Shared {
     places: Mutex<Places>,
     turn: OnceLock<Turn>,
     was_rung: AtomicBool,
+    /// Datagrams of all clients so far.
+    sent: AtomicUsize,
 }
 
 /// Does the member's work on the calling thread, if it can; whether nothing is left for the member's own.
@@ -74,7 +78,7 @@ impl Hatch {
             places.taken.push(None);
         }
         places.taken[number] = Some(sender);
-        Place { hatch: self.clone(), number, replies }
+        Place { hatch: self.clone(), number, replies, last: 0, in_a_row: 0 }
     }
 
     /// From now on whoever rings tries this first.
@@ -124,7 +128,8 @@ impl Hatch {
                     }
                 }
             }
-            let are_few = (1..=FEW).contains(&replies.count());
+            // None: who is alone has taken his own.
+            let are_few = replies.count() <= FEW;
             replies.clear();
             if are_few {
                 self.look_for_more(give_way).await;
@@ -134,14 +139,21 @@ impl Hatch {
 
     /// Keeps the runtime awake for the next request of a quiet dialogue: the reply has to get to its client, and that request here.
     async fn look_for_more<F: Future>(&self, give_way: fn() -> F) {
-        give_way().await;
-        let (since, time) = (Instant::now(), 2 * self.look_time());
-        while since.elapsed() < time && !gave_way() {
+        if !lock(&self.0.requests).is_empty() {
+            give_way().await;
+            return self.ring();
+        }
+        let (sent, time) = (self.0.sent.load(Ordering::Relaxed), 2 * self.look_time());
+        let mut since = None;
+        while !time.is_zero() {
             for _ in 0..LOOKS_AT_ONCE {
-                if !lock(&self.0.requests).is_empty() || !lock(&self.0.replies).is_empty() {
+                give_way().await;
+                if self.0.sent.load(Ordering::Relaxed) != sent || !lock(&self.0.replies).is_empty() {
                     return self.ring();
                 }
-                give_way().await;
+            }
+            if since.get_or_insert_with(Instant::now).elapsed() >= time || gave_way() {
+                return;
             }
         }
     }
@@ -157,12 +169,18 @@ pub struct Place {
     hatch: Hatch,
     number: usize,
     replies: UnboundedReceiver<Vec<u8>>,
+    /// Which of all datagrams was its last one, and how many before that were its own.
+    last: usize,
+    in_a_row: usize,
 }
 
 impl Place {
     /// Sends a datagram of a session to the member, which takes it at the next [`Hatch::ring`], if not before.
-    pub fn send(&self, datagram: &[u8]) {
+    pub fn send(&mut self, datagram: &[u8]) {
         let Hatch(shared) = &self.hatch;
+        let before = shared.sent.fetch_add(1, Ordering::Relaxed);
+        self.in_a_row = if before == self.last { self.in_a_row + 1 } else { 0 };
+        self.last = before + 1;
         let mut requests = lock(&shared.requests);
         if requests.bytes() <= BYTES_MAX {
             requests.push(self.number, &datagram[HEADER_BYTES..]);
@@ -172,6 +190,19 @@ impl Place {
         if are_many {
             shared.bell.ring();
         }
+    }
+
+    /// For a client that has had the member to itself for a while: rings, and gives the reply if it is there then.
+    pub fn receive_at_once(&mut self) -> Option<Vec<u8>> {
+        if self.in_a_row < ALONE_AFTER || !self.replies.is_empty() {
+            return None;
+        }
+        self.hatch.ring();
+        let mut replies = lock(&self.hatch.0.replies);
+        let own = replies.iter().next().filter(|(number, _)| *number == self.number && replies.count() == 1);
+        let reply = own?.1.to_vec();
+        replies.clear();
+        Some(reply)
     }
 
     /// The payload of the next reply. One may still come that was for whoever had this place before.
@@ -217,6 +248,7 @@ impl Inside {
             places: Mutex::default(),
             turn: OnceLock::new(),
             was_rung: AtomicBool::new(false),
+            sent: AtomicUsize::new(0),
         };
         let (taken, replies) = (Packets::default(), Packets::default());
         Ok(Self { hatch: Hatch(Arc::new(shared)), listener: Listener::default(), taken, replies })
@@ -297,7 +329,7 @@ mod tests {
         let mut inside = Inside::open().unwrap();
         let hatch = inside.hatch().clone();
         let mut places = [(); 3].map(|()| hatch.place());
-        for (number, place) in places.iter().enumerate() {
+        for (number, place) in places.iter_mut().enumerate() {
             place.send(&datagram(&[number as u8]));
         }
         assert!(inside.lie_down());
@@ -323,6 +355,31 @@ mod tests {
         assert_eq!(got, [[10], [11], [12]]);
     }
 
+    #[test]
+    fn who_is_alone_is_answered_at_once_until_company_comes() {
+        let inside = Inside::open().unwrap();
+        let (hatch, inside) = (inside.hatch().clone(), Mutex::new(inside));
+        hatch.lend(move || {
+            let (mut inside, mut asked) = (lock(&inside), Vec::new());
+            inside.take(|from, packet| asked.push((from, packet.to_vec())));
+            asked.iter().for_each(|(from, packet)| inside.reply(*from, packet));
+            inside.tell();
+            true
+        });
+        let [mut one, mut other] = [hatch.place(), hatch.place()];
+        let ask = |place: &mut Place| {
+            lock(&hatch.0.requests).clear();
+            place.send(&datagram(b"ping"));
+            place.receive_at_once()
+        };
+        assert!((1..ALONE_AFTER).all(|_| ask(&mut one).is_none()));
+        assert_eq!(ask(&mut one).unwrap(), b"ping");
+        lock(&hatch.0.replies).push(other.number, b"late");
+        assert_eq!((ask(&mut one), lock(&hatch.0.replies).count()), (None, 2), "both are handed out");
+        lock(&hatch.0.replies).clear();
+        assert_eq!([ask(&mut other), ask(&mut one)], [None, None]);
+    }
+
     /// Late replies to whoever is gone go to nobody, or to who has the place now, whose session does not know them.
     #[test]
     fn places_are_used_again() {
@@ -341,7 +398,7 @@ mod tests {
     #[test]
     fn a_member_that_takes_nothing_is_not_drowned() {
         let inside = Inside::open().unwrap();
-        let place = inside.hatch().place();
+        let mut place = inside.hatch().place();
         let datagram = datagram(&[0; 1 << 20]);
         (0..100).for_each(|_| place.send(&datagram));
         let waits = lock(&inside.hatch.0.requests).bytes();

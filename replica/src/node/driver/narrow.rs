@@ -84,7 +84,7 @@ impl Ways {
 impl<M: StateMachine> Driver<M> {
     /// Asks where there is reason to. What gets through to everybody bounds the batches.
     pub(super) fn look_at_ways(&mut self) -> Result<(), DriverError> {
-        let now = self.endpoint.now_ns();
+        let now = self.way.since;
         // A simulated network has no length.
         if !self.inbox.ways.is_due(now) || self.endpoint.choice().backend == "simulated" {
             return Ok(());

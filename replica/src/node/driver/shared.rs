@@ -9,9 +9,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
+use electrode::Patience;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
-use super::{Driver, DriverError, Inside, POLL_BUDGET};
+use super::{Driver, DriverError, Inside};
 use crate::machine::StateMachine;
 
 /// Steps in one turn of a guest, which has clients to look after.
@@ -74,6 +75,29 @@ impl<M: StateMachine + Send + 'static> Driver<M> {
     }
 }
 
+impl<M: StateMachine> Driver<M> {
+    /// Of a [step](Self::step) only what a guest's requests need: they are sent, and answered if the kernel has their quorum by then.
+    /// Datagrams and timers wake the driver's own thread.
+    fn serve_guest(&mut self) -> Result<Option<(Duration, Patience)>, DriverError> {
+        self.way.since = self.endpoint.now_ns();
+        self.replica.set_wall_clock(self.endpoint.unix_ms());
+        self.attend();
+        self.act()?;
+        self.send()?;
+        let mut events = 0;
+        if self.has_acted() && (self.endpoint.rounds_in_flight() > 0 || self.replica.is_storing()) {
+            self.way.since = self.endpoint.now_ns();
+            self.look_at_storage(self.way.since)?;
+            events = self.take_events(self.way.since, 0)?;
+            self.read();
+            self.act()?;
+            self.send()?;
+        }
+        self.inbox.inside.iter_mut().for_each(Inside::tell);
+        Ok(self.sleep(events).filter(|_| self.has_acted()))
+    }
+}
+
 fn sleep(ready: &OwnedFd, timeout: Duration) -> Result<(), DriverError> {
     if timeout.is_zero() {
         return Ok(());
@@ -123,9 +147,8 @@ impl<M: StateMachine> Seat<M> {
                 break;
             }
             driver.endpoint.disarm();
-            // On the fast path one step sends and the next one commits, without a datagram. Those that come wake the driver's own thread.
-            let datagrams = if step < 2 { 0 } else { POLL_BUDGET };
-            let Some((timeout, patience)) = driver.step_with(datagrams)? else { continue };
+            let sleep = if step == 0 { driver.serve_guest()? } else { driver.step()? };
+            let Some((timeout, patience)) = sleep else { continue };
             let look_max = if driver.endpoint.rounds_in_flight() > 0 { timeout } else { Duration::ZERO };
             if driver.endpoint.prepare_to_sleep(look_max, patience)? {
                 return Ok(wakes_at <= Instant::now() + timeout + LATENESS);
