@@ -3,6 +3,7 @@
  * Electrode's kernel programs, in the order in which a packet meets them:
  *
  *   elec_tx       TC egress, leader: a carrier becomes one copy a peer        broadcast.h
+ *                 long messages get departure times                           pace.h
  *   elec_rx_tc    TC ingress  } the same logic at two hooks: a follower's     ingress.h
  *   elec_rx_xdp   XDP         } log and ack, a leader's votes and answers
  *
@@ -12,12 +13,14 @@
 #include "maps.h"
 #include "broadcast.h"
 #include "ingress.h"
+#include "pace.h"
 
 char LICENSE[] SEC("license") = "Dual BSD/GPL";
 
 SEC("tcx/egress")
 int elec_tx(struct __sk_buff *skb)
 {
+	elec_pace(skb);
 	return elec_broadcast(skb);
 }
 

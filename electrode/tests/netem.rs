@@ -12,7 +12,7 @@ use common::privileged;
 use electrode::abi::Verdict;
 use electrode::config::Backend;
 use electrode::fabric::Family;
-use electrode::types::ReplicaSet;
+use electrode::types::{ReplicaId, ReplicaSet};
 use electrode::{Endpoint, Patience};
 
 const N: usize = 3;
@@ -95,4 +95,51 @@ fn netem_and_fq_lose_nothing() {
             assert!(stats.kernel(Verdict::TxAck) > 0 && stats.kernel(Verdict::PassGap) > 0, "{stats:?}");
         }
     }
+}
+
+/// A slow machine only makes it take longer, so the least time is no matter of luck.
+#[test]
+#[ignore = "needs sch_fq: scripts/kernels runs it"]
+fn long_messages_leave_at_their_pace_where_there_is_fq() {
+    if !privileged("long_messages_leave_at_their_pace_where_there_is_fq") {
+        return;
+    }
+    for family in [Family::V4, Family::V6] {
+        let fabric = fabric(N, family);
+        let mut endpoints = group(&fabric, N, |c| c.backend = Backend::Ebpf);
+        let [giver, taker, _] = &mut endpoints[..] else { unreachable!() };
+        let host = fabric.host(0);
+        assert!(!host.netns().run(|| can_pace(giver)).unwrap());
+        command(host.netns(), &format!("tc qdisc replace dev {} root fq", host.interface()));
+        assert!(host.netns().run(|| can_pace(giver)).unwrap());
+
+        // 25 ms each.
+        giver.set_pace(std::num::NonZeroU64::new(40_000));
+        let (since, mut seen) = (Instant::now(), Seen::default());
+        for number in 0..41 {
+            giver.send_to_member(ReplicaId(1), &[number; 1000]).unwrap();
+            giver.flush().unwrap();
+            while seen.messages.len() <= usize::from(number) {
+                assert!(since.elapsed() < DEADLINE, "{number} is lost");
+                seen.poll(taker);
+            }
+        }
+        assert!(since.elapsed() >= Duration::from_secs(1), "{:?}", since.elapsed());
+        let said = host
+            .netns()
+            .command("tc")
+            .args(["-s", "qdisc", "show", "dev", host.interface()])
+            .output()
+            .unwrap();
+        let said = String::from_utf8_lossy(&said.stdout);
+        assert!(
+            said.lines().any(|line| line.contains("gc ") && !line.contains("throttled 0")),
+            "fq held nothing back: {said}"
+        );
+    }
+}
+
+/// Only what is borrowed alone goes to another thread.
+fn can_pace(endpoint: &mut Endpoint) -> bool {
+    endpoint.can_pace()
 }

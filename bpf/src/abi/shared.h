@@ -88,7 +88,7 @@ struct elec_control {
 	__u64 own_mac; /* {valid:16, mac:48}, the interface's own: what comes for another is the stack's business */
 	__u64 answer_until_ns; /* CLOCK_BOOTTIME until which this leader's kernel may answer questions (L14) */
 	__u64 protects; /* the host has IPsec policies: what says something leaves through the stack (L14) */
-	__u64 pad1;
+	__u64 pace_kib_ns; /* time that a KiB of long messages takes to leave; zero: none */
 	/* line 2: doorbells, zero is "do not ring". Armed by user space, cleared by whoever rings */
 	__u64 ring_at_op; /* ring when an op >= this is logged */
 	__u64 ring_at_commit; /* ring when a commit >= this is seen */
@@ -101,7 +101,8 @@ struct elec_control {
 	__u64 heard_op; /* tagged {epoch, op}: highest op that the leader has prepared (U9) */
 	__u64 heard_count; /* tagged {epoch, count}: highest count of its Commits (U9) */
 	__u64 answered; /* questions were answered since user space cleared it */
-	__u64 pad3[2];
+	__u64 departs_ns; /* CLOCK_MONOTONIC at which the next long message may leave */
+	__u64 pad3;
 	/* per peer */
 	__u64 acked[ELEC_MEMBERS_MAX]; /* tagged {epoch, op}: cumulative maximum (L2) */
 	__u64 incarnation[ELEC_MEMBERS_MAX]; /* whose acks count; zero: nobody's */

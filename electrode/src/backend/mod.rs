@@ -220,6 +220,14 @@ pub trait FastPath: Send {
     /// Carriers that the program which makes copies of them has met; `None` if there is no such program.
     fn carriers_met(&self) -> Option<u64>;
 
+    /// The interface at which the egress program is, if there is one.
+    fn egress_ifindex(&self) -> Option<u32> {
+        None
+    }
+
+    /// Has that program give each KiB of long messages so many nanoseconds.
+    fn set_pace(&mut self, _kib_ns: u64) {}
+
     /// Arms the doorbells; the caller looks once more before it sleeps.
     fn arm(&mut self, wake: Wake);
 

@@ -15,6 +15,7 @@ mod hearing;
 pub(crate) mod leader;
 mod moves;
 mod open;
+mod pace;
 mod paths;
 mod pieces;
 mod receive;
@@ -214,6 +215,8 @@ pub struct Endpoint {
     /// Commits and messages sent, in this life (U9).
     sent: u64,
     hearing: Hearing,
+    /// Messages to members leave each by itself, for each gets a departure time.
+    is_paced: bool,
     /// Events of the polls since the last wait: plain sockets take many polls for what batches bring at once.
     events_since_wait: usize,
     answers: Table,

@@ -146,7 +146,10 @@ impl Endpoint {
         }
         self.refusals.ask(targets);
         let staged = self.socket.stage(&[header.as_bytes(), payload]);
-        self.socket.queue_joining(&staged, to);
+        match self.is_paced && !targets.is_empty() {
+            true => self.socket.queue(&staged, to),
+            false => self.socket.queue_joining(&staged, to),
+        }
         Ok(())
     }
 

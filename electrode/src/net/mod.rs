@@ -2,6 +2,7 @@
 
 mod ethtool;
 mod filters;
+mod fq;
 mod interface;
 #[cfg(feature = "ebpf")]
 mod ipsec;
@@ -25,6 +26,7 @@ pub(crate) use ethtool::ethtool;
 pub(crate) use ethtool::joins_received;
 pub use filters::Direction;
 pub(crate) use filters::{ClsactFilter, clsact_filters};
+pub(crate) use fq::has_fq;
 pub(crate) use interface::holders;
 pub use interface::{Interface, XdpMode, XdpProgram};
 pub(crate) use netlink::Netlink;

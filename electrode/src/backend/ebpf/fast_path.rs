@@ -152,6 +152,14 @@ impl FastPath for Ebpf {
         self.broadcast.then(|| self.control.carriers().load(Ordering::Relaxed))
     }
 
+    fn egress_ifindex(&self) -> Option<u32> {
+        self.hooks.as_ref()?.egress_ifindex()
+    }
+
+    fn set_pace(&mut self, kib_ns: u64) {
+        self.control.pace_kib_ns().store(kib_ns, Ordering::Release);
+    }
+
     fn arm(&mut self, wake: Wake) {
         // What rang before is looked for by the caller; left in the ring it would wake for ever. The ring is
         // mapped: no system call.

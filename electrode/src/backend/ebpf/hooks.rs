@@ -59,6 +59,10 @@ impl Hooks {
         self.tx.as_ref().map(attach).transpose()
     }
 
+    pub(super) fn egress_ifindex(&self) -> Option<u32> {
+        self.egress.as_ref().map(|_| self.interface.index)
+    }
+
     /// What the programs took so far: runs and nanoseconds. The kernel counts while `kernel.bpf_stats_enabled` is 1.
     pub(super) fn time_of_programs(&self) -> (u64, u64) {
         let mut total = (0, 0);

@@ -179,6 +179,8 @@ impl Control {
         answer_until_ns;
         /// Answers are to leave through the stack (L14).
         protects;
+        /// Time that a KiB of long messages takes to leave.
+        pace_kib_ns;
         /// Some were (L14).
         answered;
         /// The programs' clock in tests.
