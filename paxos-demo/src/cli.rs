@@ -52,7 +52,7 @@ pub use log::LogFormat;
 pub use member::{MemberArgs, MemberError, MemberRequestArgs};
 pub use plot::PlotArgs;
 pub use reach::ReachError;
-pub use rejoin::RejoinArgs;
+pub use rejoin::{RegroupArgs, RejoinArgs};
 pub use replica::ReplicaArgs;
 pub use rescue::RescueError;
 pub use restore::{RestoreArgs, RestoreError};
@@ -113,6 +113,8 @@ pub enum Command {
     Failover(FailoverArgs),
     /// Measure what clients notice while a replica that lost its memory fetches the state.
     Rejoin(RejoinArgs),
+    /// Measure what clients notice while three voters become five, and then other three.
+    Regroup(RegroupArgs),
     /// Compare backends with several groups on the same hosts, interleaved.
     Groups(GroupsArgs),
     /// Load a group for a long time: nothing may grow, every packet must be counted, nothing may be left.

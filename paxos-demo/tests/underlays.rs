@@ -145,3 +145,29 @@ fn a_group_with_ipsec() {
     survives_its_leader(&mut cluster);
     work(&cluster, &mut cluster.client().unwrap(), 3);
 }
+
+#[test]
+fn a_state_is_paced_by_an_fq_that_is_there() {
+    if !privileged("a_state_is_paced_by_an_fq_that_is_there") {
+        return;
+    }
+    let (_temp, mut cluster) = group();
+    let add_fq = |host| {
+        let mut tc = cluster.fabric().unwrap().host(host).netns().command("tc");
+        tc.args("qdisc replace dev eth0 root fq".split(' ')).output().unwrap().status.success()
+    };
+    let has_fq = (0..MEMBERS).all(add_fq);
+    let mut client = cluster.client().unwrap();
+    (0..200u8).for_each(|key| client.put(&[key], &[key; 10_000]).unwrap());
+    let lost = (leader(&cluster) + 1) % MEMBERS;
+    under_load(client, || {
+        cluster.kill(lost).unwrap();
+        cluster.restart(lost).unwrap();
+        cluster.await_ready(PATIENCE, &Stop::default()).unwrap_or_else(|error| panic!("{error}"));
+    });
+    let log = |id| {
+        std::fs::read_to_string(cluster.config_path().with_file_name(format!("replica-{id}.log"))).unwrap()
+    };
+    assert_eq!((0..MEMBERS).any(|id| log(id).contains("paced by the device's fq")), has_fq);
+    println!("fq: {has_fq}");
+}

@@ -125,7 +125,7 @@ fn voters_change_on_the_fast_path() {
     }
 }
 
-/// As `docs/operating.md` has it. Two of which nobody knew take the group over, and no replica is started again.
+/// By cluster.toml and SIGHUP. Two of which nobody knew take the group over, and no replica is started again.
 fn strangers_take_over(founders: usize, backend: BackendChoice, durability: Durability) {
     let mut spec = Spec::new(founders).unwrap();
     (spec.program, spec.backend, spec.durability, spec.authenticated) =
@@ -157,7 +157,7 @@ fn strangers_take_over(founders: usize, backend: BackendChoice, durability: Dura
         let writer = scope.spawn(move || write_until(stop, writer));
         for id in 0..founders {
             let refused = operator.asks(&["add", &new[0]]).unwrap_err();
-            assert!(refused.contains("SIGHUP"), "replica {id} has not read the file: {refused}");
+            assert!(refused.contains("ADDRESS"), "replica {id} has not read the file: {refused}");
             signal(cluster.pid(id).unwrap(), libc::SIGHUP);
         }
         for id in &new {

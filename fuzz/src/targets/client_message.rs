@@ -148,6 +148,8 @@ fn run(input: &[u8]) {
             assert_eq!(CHANGE_VOTE_BYTES, input.len(), "an answer may not be longer");
             question.encode(&mut written);
         }
+        Packet::ChangePlace(wish) => wish.encode(&mut written),
+        Packet::Roster(roster) => roster.encode(&mut written),
         Packet::VoteAnswer(answer) => answer.encode(&mut written),
         Packet::StatusReply { nonce, json } => encode_status_reply(nonce, json, &mut written),
         Packet::GetCopy(question) => {

@@ -10,7 +10,7 @@ use crate::cli::{
 };
 use crate::cli::{backup, check, get, log, member, reach, restore, status, stop_replica};
 use crate::lab::cluster::{ClusterError, supervise};
-use crate::lab::{load, rejoin};
+use crate::lab::{load, regroup, rejoin};
 use crate::store::client::{Client, ClientError};
 use crate::store::session::Group;
 use crate::{bench, demo, failover, groups, simulate, soak};
@@ -121,6 +121,7 @@ pub fn run(command: Command) -> Result<u8, CommandError> {
         Command::Bench(args) => return Ok(bench::run(&args, &on_signals()?)?),
         Command::Load(args) => return Ok(load::run(&args, &on_signals()?)?),
         Command::Rejoin(args) => return Ok(rejoin::run(&args, &on_signals()?)?),
+        Command::Regroup(args) => return Ok(regroup::run(&args, &on_signals()?)?),
         Command::Failover(args) => return Ok(failover::run(&args, &on_signals()?)?),
         Command::Groups(args) => return Ok(groups::run(&args, &on_signals()?)?),
         Command::Soak(args) => return Ok(soak::run(&args, &on_signals()?)?),

@@ -1,22 +1,20 @@
-//! `member`: who votes, and how that changes while the group serves.
+//! `member`: who votes, where members are, and how that changes while the group serves.
+
+mod file;
 
 use std::io;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use electrode_replica::client::votes::{VoteError, can_change_vote, change_vote};
+use electrode_replica::client::membership::{Change, Member, Membership, MembershipError};
 use electrode_replica::core::status::RoleName;
 use electrode_replica::node::config::{ClusterConfig, ConfigError};
-use electrode_replica::node::key_file::KeyFileError;
 
 use super::moment::{ANSWER_TIMEOUT, leader, voters};
 use super::reach::{self, ReachError};
-use crate::store::client::{Client, open_socket};
-use crate::store::session::Group;
-
-/// How long a change may take if nobody says: whoever gets a vote fetches the state first.
-const PATIENCE_S: u64 = 600;
+use crate::store::client::Client;
 
 /// Options of `member`.
 #[derive(Debug, Args)]
@@ -28,7 +26,7 @@ pub struct MemberArgs {
     #[arg(long, global = true)]
     pub dry_run: bool,
     /// Give up after so long; what is under way may still happen.
-    #[arg(long, global = true, value_name = "S", default_value_t = PATIENCE_S, value_parser = clap::value_parser!(u64).range(1..=86_400))]
+    #[arg(long, global = true, value_name = "S", default_value_t = Membership::TIMEOUT.as_secs(), value_parser = clap::value_parser!(u64).range(1..=86_400))]
     pub timeout_s: u64,
     /// Network namespace from which the group is reached.
     #[arg(long, global = true, value_name = "PATH")]
@@ -41,13 +39,18 @@ pub struct MemberArgs {
 /// Requests of `member`.
 #[derive(Debug, Subcommand)]
 pub enum MemberRequestArgs {
-    /// Say who votes.
+    /// Say who votes, and where all are.
     List,
-    /// Give replica N a vote, once it has what the others have. It runs already, with `votes = false` in cluster.toml.
+    /// Give replica N a vote, once it has what the others have. With an ADDRESS it is a new one.
     Add {
         /// Its index.
         #[arg(value_name = "N")]
         id: usize,
+        /// Where it will run, as 10.0.0.4:7100. All replicas learn it, and it is written into cluster.toml.
+        address: Option<SocketAddr>,
+        /// It only follows.
+        #[arg(long, requires = "address")]
+        no_vote: bool,
     },
     /// Take replica N's vote. It follows until it is stopped.
     Remove {
@@ -63,7 +66,19 @@ pub enum MemberRequestArgs {
         /// Who is to vote.
         #[arg(value_name = "NEW")]
         new: usize,
+        /// Where NEW will run, if it is a new one.
+        address: Option<SocketAddr>,
     },
+    /// Have all look for replica N at another address, once it has stopped where it is.
+    Move {
+        /// Its index.
+        #[arg(value_name = "N")]
+        id: usize,
+        /// Where it will run, as 10.0.0.9:7100. It is written into cluster.toml, too.
+        address: SocketAddr,
+    },
+    /// Write into cluster.toml who has come or moved since it was written.
+    Save,
 }
 
 /// Why `member` failed.
@@ -72,23 +87,30 @@ pub enum MemberError {
     /// The configuration.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// The clients' key.
-    #[error(transparent)]
-    KeyFile(#[from] KeyFileError),
     /// Its network.
     #[error(transparent)]
     Reach(#[from] ReachError),
     /// The socket.
     #[error("cannot reach the group: {0}")]
     Io(#[from] io::Error),
-    /// The index is not in the configuration.
-    #[error("there is no replica {id}: {} names replicas 0 to {}", config.display(), members - 1)]
+    /// Nobody has that index.
+    #[error("there is no replica {id}: they are 0 to {}. A new one comes by `member add {members} ADDRESS`", members - 1)]
     NoSuchReplica {
         /// The index.
         id: usize,
-        /// The file.
-        config: PathBuf,
-        /// Replicas in it.
+        /// How many there are.
+        members: usize,
+    },
+    /// A newcomer has the index of one that is in use.
+    #[error(
+        "replica {id} is at {address}: a new one would be replica {members}, and this one goes elsewhere by `member move`"
+    )]
+    Taken {
+        /// The index.
+        id: usize,
+        /// Where that one is.
+        address: SocketAddr,
+        /// How many there are.
         members: usize,
     },
     /// Nothing would change.
@@ -98,14 +120,22 @@ pub enum MemberError {
     #[error("no replica answers, so nobody says who votes")]
     Silent,
     /// It was not changed.
-    #[error("replica {id} {}: {source}", if *votes { "got no vote" } else { "keeps its vote" })]
-    Vote {
-        /// Whose vote.
+    #[error("replica {id} {what}: {source}")]
+    Unchanged {
+        /// Who.
         id: usize,
-        /// What was asked for.
-        votes: bool,
+        /// What did not happen.
+        what: &'static str,
         /// Why not.
-        source: VoteError,
+        source: MembershipError,
+    },
+    /// The group knows more than the file.
+    #[error("cannot write the addresses into {}: {source}. The group has them: `member save` tries again", path.display())]
+    Save {
+        /// The file.
+        path: PathBuf,
+        /// Why not.
+        source: io::Error,
     },
 }
 
@@ -113,62 +143,132 @@ pub enum MemberError {
 pub(super) fn run(args: &MemberArgs) -> Result<(), MemberError> {
     let config = ClusterConfig::load(&args.config)?;
     reach::enter(args.netns.as_deref(), &args.config, &config)?;
-    let group = Group::with_key_of(&config)?;
-    let members = config.replicas.len();
-    let named = match args.request {
-        MemberRequestArgs::List => vec![],
-        MemberRequestArgs::Add { id } | MemberRequestArgs::Remove { id } => vec![id],
-        MemberRequestArgs::Replace { old, new } if old == new => return Err(MemberError::Same(old)),
-        MemberRequestArgs::Replace { old, new } => vec![old, new],
-    };
-    if let Some(id) = named.into_iter().find(|id| *id >= members) {
-        return Err(MemberError::NoSuchReplica { id, config: args.config.clone(), members });
-    }
+    let group = Membership::connect(&config)?.timeout(Duration::from_secs(args.timeout_s));
+    let mut group = group.dry_run(args.dry_run).progress(|waits| eprintln!("{waits}"));
+    let members = group.list()?;
+    let mut operator = Operator { args, config, group, members };
     match args.request {
-        MemberRequestArgs::List => list(group, &config)?,
-        MemberRequestArgs::Add { id } => change(args, &group, id, true)?,
-        MemberRequestArgs::Remove { id } => change(args, &group, id, false)?,
-        MemberRequestArgs::Replace { old, new } => {
-            change(args, &group, new, true)?;
-            change(args, &group, old, false)?;
+        MemberRequestArgs::List => operator.list(),
+        MemberRequestArgs::Save => operator.save(),
+        MemberRequestArgs::Add { id, address, no_vote } => operator.add(id, address, !no_vote).map(drop),
+        MemberRequestArgs::Remove { id } => operator.vote(operator.known(id)?, false).map(drop),
+        MemberRequestArgs::Move { id, address } => operator.place(operator.known(id)?, address).map(drop),
+        MemberRequestArgs::Replace { old, new, .. } if old == new => Err(MemberError::Same(old)),
+        MemberRequestArgs::Replace { old, new, address } => {
+            operator.known(old)?;
+            match operator.add(new, address, true)? {
+                Change::Done => drop(operator.vote(old, false)?),
+                Change::Possible => println!("Then replica {old} would lose its vote."),
+            }
+            Ok(())
         }
     }
-    Ok(())
 }
 
-fn change(args: &MemberArgs, group: &Group, id: usize, votes: bool) -> Result<(), MemberError> {
-    let socket = open_socket(group)?;
-    let refused = |source| MemberError::Vote { id, votes, source };
-    let what = if votes { "has a vote" } else { "has no vote" };
-    if args.dry_run {
-        match can_change_vote(&socket, group, id, votes, ANSWER_TIMEOUT * 3).map_err(refused)? {
-            true => println!("It could be done now that replica {id} {what}."),
-            false => println!("Replica {id} {what} already."),
+struct Operator<'a> {
+    args: &'a MemberArgs,
+    config: ClusterConfig,
+    group: Membership,
+    members: Vec<Member>,
+}
+
+impl Operator<'_> {
+    fn known(&self, id: usize) -> Result<usize, MemberError> {
+        let members = self.members.len();
+        (id < members).then_some(id).ok_or(MemberError::NoSuchReplica { id, members })
+    }
+
+    fn add(&mut self, id: usize, to: Option<SocketAddr>, votes: bool) -> Result<Change, MemberError> {
+        let Some(to) = to else { return self.vote(self.known(id)?, true) };
+        let is_another = |member: &&Member| member.address != to && (member.votes || member.answers);
+        if let Some(&Member { address, .. }) = self.members.get(id).filter(is_another) {
+            return Err(MemberError::Taken { id, address, members: self.members.len() });
         }
-        return Ok(());
+        match self.place(id, to)? {
+            Change::Done if votes => self.vote(id, true),
+            change => Ok(change),
+        }
     }
-    let tell = |waits: &str| eprintln!("{waits}");
-    change_vote(&socket, group, id, votes, Duration::from_secs(args.timeout_s), tell).map_err(refused)?;
-    println!("Replica {id} {what}.");
-    Ok(())
-}
 
-fn list(group: Group, config: &ClusterConfig) -> Result<(), MemberError> {
-    let statuses = Client::open(group)?.statuses(ANSWER_TIMEOUT)?;
-    if statuses.iter().all(Option::is_none) {
-        return Err(MemberError::Silent);
+    fn place(&mut self, id: usize, address: SocketAddr) -> Result<Change, MemberError> {
+        let unchanged = |source| MemberError::Unchanged { id, what: "was not put there", source };
+        let change = self.group.move_to(id, address).map_err(unchanged)?;
+        self.say(id, change, &format!("is at {address}"));
+        if !self.args.dry_run {
+            let how = match self.members.get(id) {
+                Some(_) => "its data directory (--replace if that is lost, --bootstrap if it never ran)",
+                None => "--bootstrap",
+            };
+            self.members = self.group.list()?;
+            self.save()?;
+            if !self.members.get(id).is_some_and(|member| member.answers) {
+                println!("Start replica {id} there, with a copy of that file and {how}.");
+            }
+        }
+        Ok(change)
     }
-    let (voters, leader) =
-        (voters(&statuses, config.voters()), leader(&statuses).map(|leader| leader.id.index()));
-    for (id, status) in statuses.iter().enumerate() {
-        let vote = if voters.contains(&id) { "votes" } else { "has no vote" };
-        let state = match status.as_ref().map(|status| status.replica.role) {
-            _ if leader == Some(id) => "leads",
-            None => "does not answer",
-            Some(RoleName::Follower | RoleName::Leader) => "follows",
-            Some(_) => "is not back yet",
+
+    fn vote(&mut self, id: usize, votes: bool) -> Result<Change, MemberError> {
+        let (change, done, what) = match votes {
+            true => (self.group.add(id), "has a vote", "got no vote"),
+            false => (self.group.remove(id), "has no vote", "keeps its vote"),
         };
-        println!("replica {id} {}: {vote}, {state}", config.place(id));
+        let change = change.map_err(|source| MemberError::Unchanged { id, what, source })?;
+        self.say(id, change, done);
+        Ok(change)
     }
-    Ok(())
+
+    fn say(&self, id: usize, change: Change, what: &str) {
+        match change {
+            Change::Possible => println!("It could be done now that replica {id} {what}."),
+            Change::Done if self.args.dry_run => println!("Replica {id} {what} already."),
+            Change::Done => println!("Replica {id} {what}."),
+        }
+    }
+
+    fn save(&self) -> Result<(), MemberError> {
+        let (path, addresses) = (&self.args.config, self.group.group().members());
+        if !self.members.iter().any(|member| member.answers) {
+            return Err(MemberError::Silent);
+        }
+        if addresses == self.config.replicas {
+            println!("{} has all addresses.", path.display());
+        } else if self.args.dry_run {
+            println!("{} would be written.", path.display());
+        } else {
+            file::save(path, &self.config, addresses)
+                .map_err(|source| MemberError::Save { path: path.clone(), source })?;
+            println!("{} was written.", path.display());
+        }
+        Ok(())
+    }
+
+    fn list(&self) -> Result<(), MemberError> {
+        let (config, group) = (&self.config, self.group.group());
+        let statuses = Client::open(group.clone())?.statuses(ANSWER_TIMEOUT)?;
+        if statuses.iter().all(Option::is_none) {
+            return Err(MemberError::Silent);
+        }
+        let (voters, leader) =
+            (voters(&statuses, config.voters()), leader(&statuses).map(|leader| leader.id.index()));
+        for (id, (status, address)) in statuses.iter().zip(group.members()).enumerate() {
+            let vote = if voters.contains(&id) { "votes" } else { "has no vote" };
+            let state = match status.as_ref().map(|status| status.replica.role) {
+                _ if leader == Some(id) => "leads",
+                None => "does not answer",
+                Some(RoleName::Follower | RoleName::Leader) => "follows",
+                Some(_) => "is not back yet",
+            };
+            let place =
+                if config.replicas.get(id) == Some(address) { config.place(id) } else { address.to_string() };
+            println!("replica {id} {place}: {vote}, {state}");
+        }
+        if group.members() != config.replicas {
+            eprintln!(
+                "{} is older than that: `member save` brings it up to date",
+                self.args.config.display()
+            );
+        }
+        Ok(())
+    }
 }

@@ -1,4 +1,4 @@
-//! Options of `rejoin`.
+//! Options of `rejoin` and `regroup`.
 
 use std::path::PathBuf;
 
@@ -31,4 +31,21 @@ pub struct RejoinArgs {
     /// Write the report to this file.
     #[arg(long, value_name = "FILE")]
     pub json: Option<PathBuf>,
+}
+
+/// Options of `regroup`.
+#[derive(Debug, Args)]
+pub struct RegroupArgs {
+    #[command(flatten)]
+    #[allow(missing_docs)]
+    pub group: GroupArgs,
+    /// Clients, which together ask half as much as they could.
+    #[arg(long, default_value_t = 16, value_parser = client_count)]
+    pub clients: usize,
+    /// Length of a window, in which three become five and three again.
+    #[arg(long, default_value_t = 5.0, value_parser = seconds)]
+    pub seconds: f64,
+    /// Pairs of windows.
+    #[arg(long, default_value_t = 9, value_parser = clap::value_parser!(u16).range(1..=1000))]
+    pub repeat: u16,
 }

@@ -151,16 +151,18 @@ pub fn run_replica(args: &ReplicaArgs) -> Result<(), ServeError> {
         }
         tracing::warn!("Redis clients on other hosts need no password: --resp-passwords asks for one");
     }
+    // The first touch of a huge page holds commits up for milliseconds. A kernel that cannot turn them off has none.
+    let _ = rustix::thread::disable_transparent_huge_pages(true);
     let signals = leave::catch().map_err(|source| ServeError::Io { what: "signal handler", source })?;
     let keys = (config.key_file.clone().map(KeySource::on_hangup).transpose())
         .map_err(|source| ServeError::Io { what: "signal handler", source })?;
     // All clients of this process share it, and so follow members that move.
     let group = Group::new(&config).beside(args.id.into());
+    let clients = group.clone();
     // Also where this member asks for none: others may do so already.
     let keys = keys.map(|keys| keys.with_clients(group.clone()));
     let settings = SettingsSource::on_hangup(args.config.clone(), config.clone())
         .map_err(|source| ServeError::Io { what: "signal handler", source })?
-        .with_clients(group.clone())
         .with_log(log::set_level);
     // A socket stays in the namespace in which it was opened: Redis clients are outside.
     let listen = |addr| TcpListener::bind(addr).map_err(|source| ServeError::Listen { addr, source });
@@ -212,6 +214,7 @@ pub fn run_replica(args: &ReplicaArgs) -> Result<(), ServeError> {
     electrode::privileges::drop_all()?;
     let mut driver = opened.into_driver(Maker::<KvStore>::default()).map_err(|error| refused(error, None))?;
     driver.leaves_as(leave.said);
+    driver.guide(clients);
     driver.follow_settings(settings);
     if let Some(listener) = metrics {
         let monitor = Monitor::default();

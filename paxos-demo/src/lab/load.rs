@@ -209,7 +209,7 @@ fn measure(
     progress: &mut Progress,
 ) -> Result<(workload::Outcome, Window), LoadRunError> {
     let Setting { clients, payload_bytes, rate_rps, reads, apart, .. } = setting;
-    let load = Load { clients, payload_bytes, rate: rate_rps.map(f64::from), reads, apart };
+    let load = Load { clients, payload_bytes, rate: rate_rps.map(f64::from), reads, apart, together: 1 };
     let control = Control::with_prefix(PREFIX);
     let group = client.group().clone();
     let socket = open_socket(&group).map_err(system("open a socket"))?;

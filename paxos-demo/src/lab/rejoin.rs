@@ -7,12 +7,11 @@ use serde::Serialize;
 use super::bench::BenchError;
 use super::bench::progress::Progress;
 use super::bench::table::{grouped, short, table};
-use super::bench::under_load::{Watch, under_load};
 use super::cluster::ready::write_atomically;
 use super::cluster::{Cluster, ClusterError, Spec};
+use super::half_load::{HalfLoad, Window};
 use super::measure;
-use super::report::{Latency, round};
-use super::workload::{Load, Outcome};
+use super::report::{Latency, median, round};
 use crate::cli::stop::Stop;
 use crate::cli::{EXIT_DONE, EXIT_FAILED, RejoinArgs};
 use crate::store::Strings;
@@ -24,14 +23,10 @@ use electrode_replica::node::process::NodeStatus;
 const VALUE_BYTES: usize = 1000;
 /// Values written at once.
 const AT_ONCE: u64 = 900;
-/// Requests that can be under way in an open loop.
-const SESSIONS: usize = 512;
 /// A replica that needs longer does not come back.
 const PATIENCE: Duration = Duration::from_secs(600);
 /// Ops that a follower may be behind: they are asked one after the other.
 const LAG_OPS: u64 = 10_000;
-/// Between two looks at whether it is back, and at how much memory the leader takes.
-const LOOK: Duration = Duration::from_millis(100);
 
 /// `rejoin --json`.
 #[derive(Clone, Debug, Serialize)]
@@ -80,21 +75,17 @@ pub fn run(args: &RejoinArgs, stop: &Stop) -> Result<u8, BenchError> {
     fill(&cluster, args.state_mb, stop)?;
 
     let length = Duration::from_secs_f64(args.seconds);
-    let mut load = Load { clients: args.clients, payload_bytes: 64, rate: None, reads: None, apart: false };
-    let full = loaded(&mut cluster, load, stop, &mut progress, |watch| watch.until(length))?.1;
-    let rate = full.requests as f64 / full.seconds / 2.0;
-    // In an open loop nobody waits for a client to be free.
-    load = Load { clients: SESSIONS.max(args.clients), rate: Some(rate), ..load };
+    let mut half = HalfLoad::find(&mut cluster, args.clients, length, stop, &mut progress)?;
 
     let mut rejoins = Vec::new();
     for _ in 0..args.repeat {
-        let before = loaded(&mut cluster, load, stop, &mut progress, |watch| watch.until(length))?.1;
+        let before = half.undisturbed(&mut cluster, length)?;
         let id = follower(&cluster)?;
         cluster.kill(id).map_err(system("kill a follower"))?;
         let started = Instant::now();
         cluster.restart(id)?;
         let ((seconds, leader_mb), meanwhile) =
-            loaded(&mut cluster, load, stop, &mut progress, |watch| await_return(watch, id, started))?;
+            half.during(&mut cluster, |window| await_return(window, id, started))?;
         rejoins.push(Rejoin {
             before_us: Latency::of(&before.latency),
             meanwhile_us: Latency::of(&meanwhile.latency),
@@ -103,6 +94,7 @@ pub fn run(args: &RejoinArgs, stop: &Stop) -> Result<u8, BenchError> {
             errors: before.errors + meanwhile.errors,
         });
     }
+    let rate = half.rate();
     progress.finish();
 
     let statuses = cluster.statuses(Duration::from_secs(2))?;
@@ -115,6 +107,7 @@ pub fn run(args: &RejoinArgs, stop: &Stop) -> Result<u8, BenchError> {
         clients: args.clients,
         state_mb: args.state_mb,
         rate_rps: round(rate, 0),
+
         rejoins,
     };
     println!("{}", text(&report));
@@ -146,26 +139,6 @@ fn fill(cluster: &Cluster, state_mb: u64, stop: &Stop) -> Result<(), BenchError>
     Ok(())
 }
 
-/// What `watch` found out after everything had settled, and the load.
-fn loaded<T>(
-    cluster: &mut Cluster,
-    load: Load,
-    stop: &Stop,
-    progress: &mut Progress,
-    watch: impl FnOnce(&mut Watch<'_>) -> Result<T, BenchError>,
-) -> Result<(T, Outcome), BenchError> {
-    progress.begin(if load.rate.is_some() { "half the rate" } else { "full rate" });
-    let (found, mut outcomes) =
-        under_load(std::slice::from_mut(cluster), load, stop, progress, |watching| {
-            watching.warm_up()?;
-            watching.begin(Duration::from_secs(5));
-            watch(watching)
-        })?;
-    let outcome = outcomes.remove(0);
-    progress.end(&format!("{} requests", grouped(outcome.requests as f64)));
-    Ok((found, outcome))
-}
-
 fn follower(cluster: &Cluster) -> Result<usize, BenchError> {
     let statuses = cluster.statuses(Duration::from_secs(2))?;
     let found = statuses.iter().flatten().find(|status| status.replica.role == RoleName::Follower);
@@ -176,14 +149,17 @@ fn follower(cluster: &Cluster) -> Result<usize, BenchError> {
 }
 
 /// Seconds until a replica has everything, and the memory of the leader meanwhile.
-fn await_return(watch: &mut Watch<'_>, id: usize, started: Instant) -> Result<(f64, (u64, u64)), BenchError> {
+fn await_return(
+    window: &mut Window<'_, '_>,
+    id: usize,
+    started: Instant,
+) -> Result<(f64, (u64, u64)), BenchError> {
     let system = |action| move |source| BenchError::System { action, source };
     let resident =
         |status: &NodeStatus| resident_mb(status.node.pid).map_err(system("read the leader's memory"));
     let mut memory: Option<(u64, u64)> = None;
     loop {
-        watch.until(watch.passed() + LOOK)?;
-        let statuses = watch.clusters()[0].statuses(Duration::from_secs(2))?;
+        let statuses = window.look()?;
         for leader in statuses.iter().flatten().filter(|status| status.replica.role == RoleName::Leader) {
             let now = resident(leader)?;
             let (first, most) = memory.unwrap_or((now, now));
@@ -210,6 +186,7 @@ fn resident_mb(pid: u32) -> std::io::Result<u64> {
 }
 
 fn text(report: &RejoinReport) -> String {
+    let ratio = |rejoin: &Rejoin| rejoin.meanwhile_us.p99 / rejoin.before_us.p99.max(0.1);
     let row = |rejoin: &Rejoin| {
         let Rejoin { before_us, meanwhile_us, seconds, leader_mb, errors } = rejoin;
         vec![
@@ -217,7 +194,7 @@ fn text(report: &RejoinReport) -> String {
             short(meanwhile_us.p50),
             short(before_us.p99),
             short(meanwhile_us.p99),
-            format!("x{:.2}", meanwhile_us.p99 / before_us.p99.max(0.1)),
+            format!("x{:.2}", ratio(rejoin)),
             short(meanwhile_us.max),
             format!("{seconds:.1}"),
             format!("{} to {}", leader_mb.0, leader_mb.1),
@@ -237,12 +214,13 @@ fn text(report: &RejoinReport) -> String {
     ];
     let rows = report.rejoins.iter().map(row).collect();
     format!(
-        "{}\nA replica of {} fetched a state of {} MB while {} clients asked {} requests a second ({}).",
+        "{}\nA replica of {} fetched a state of {} MB while {} clients asked {} requests a second ({}): p99 x{:.2} in the median.",
         table(header, 9, rows),
         report.replicas,
         report.state_mb,
         report.clients,
         grouped(report.rate_rps),
-        report.backend
+        report.backend,
+        median(&report.rejoins.iter().map(ratio).collect::<Vec<_>>()).unwrap_or_default(),
     )
 }

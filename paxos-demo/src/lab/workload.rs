@@ -46,6 +46,8 @@ pub struct Load {
     pub reads: Option<u8>,
     /// Each request is a packet of its own.
     pub apart: bool,
+    /// In an open loop so many arrive at a time.
+    pub together: usize,
 }
 
 impl Load {
@@ -169,7 +171,7 @@ impl<'a> Run<'a> {
             leader,
             heard_at: start,
             clients,
-            arrivals: load.rate.map(|rate| Arrivals::new(start, rate, load.clients)),
+            arrivals: load.rate.map(|rate| Arrivals::new(start, rate, load.clients).together(load.together)),
             by_id,
             outbox: Vec::with_capacity(load.clients),
             command: Vec::new(),

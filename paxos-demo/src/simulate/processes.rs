@@ -18,6 +18,7 @@ use super::keys;
 use super::machine::{ANSWERS, Fate, OFFLOADS, Process, memory};
 use super::run::panic_message;
 use super::transport::SimTransport;
+use super::votes;
 use super::watched_path::WatchedPath;
 use super::weather::{MS, Times, US};
 use super::whole::Programs;
@@ -112,7 +113,9 @@ fn endpoint_plants(plants: Plants) -> EndpointPlants {
 impl World {
     fn endpoint_config(&self, node: usize, incarnation: u32) -> EndpointConfig {
         let config = &self.config;
-        let mut endpoint = EndpointConfig::new(config.replicas.clone(), ReplicaId(node as u8));
+        let mut endpoint =
+            EndpointConfig::new(config.replicas[..self.listed_by(node)].to_vec(), ReplicaId(node as u8));
+        endpoint.may_grow = self.weather.grows;
         endpoint.group = config.group;
         endpoint.config_hash = config.config_hash();
         endpoint.keys = self.weather.authenticated.then(|| keys::at_step(self.key_step));
@@ -132,7 +135,7 @@ impl World {
     fn replica_config(&self, node: usize, incarnation: u32) -> ReplicaConfig {
         let hash = self.config.config_hash();
         let mut replica = ReplicaConfig::new(ReplicaId(node as u8), self.weather.voters(), incarnation, hash);
-        replica.observers = self.weather.observers;
+        replica.observers = self.listed_by(node) - self.weather.voters();
         replica.kernel_answers = true;
         replica.payload_bytes_max = self.config.payload_bytes_max as usize;
         replica.batching = if self.weather.batch_one { Batching::One } else { Batching::Auto };
@@ -340,16 +343,16 @@ fn fast_path(
 
 /// The process takes one step of its driver and goes to sleep.
 pub(super) fn step(shared: &Shared, node: usize) {
-    let (mut driver, keys, leaves_by, wish) = {
+    let (mut driver, keys, leaves_by, wish, newcomers) = {
         let mut world = lock(shared);
         let keys = world.unread_keys(node);
-        let wish = world.wished();
+        let (wish, newcomers) = (world.wished(), world.newcomers());
         let machine = &mut world.nodes[node];
         let Process::Asleep(driver) = std::mem::replace(&mut machine.process, Process::Running) else {
             unreachable!("only sleepers are woken")
         };
         machine.wake_at = u64::MAX;
-        (driver, keys, machine.leaves_by, wish)
+        (driver, keys, machine.leaves_by, wish, newcomers)
     };
     let stepped = catch_unwind(AssertUnwindSafe(|| {
         driver.endpoint_mut().disarm();
@@ -361,6 +364,7 @@ pub(super) fn step(shared: &Shared, node: usize) {
         if leaves {
             lock(shared).nodes[node].dies_in = Some(0);
         }
+        votes::bring(&mut driver, &newcomers);
         if wish.is_some_and(|wish| wish.ask(&mut driver)) {
             lock(shared).wish = None;
         }

@@ -1,4 +1,6 @@
-//! Members get votes and give them back, under all the other faults.
+//! Members come, get votes and give them back, under all the other faults.
+
+use std::net::SocketAddr;
 
 use electrode::types::{ReplicaId, ReplicaSet};
 
@@ -10,6 +12,8 @@ use electrode_replica::core::VoteChange;
 
 /// How long somebody asks for a change.
 const PATIENCE_NS: u64 = 100 * MS;
+/// When members come that are in no configuration.
+const GROWS_AT_NS: u64 = 100 * MS;
 
 /// What somebody asks for, again and again.
 #[derive(Copy, Clone, Debug)]
@@ -57,10 +61,31 @@ impl World {
         !self.is_changing() && (!is_voter(node) || 2 * (lost + 1) < voters.len())
     }
 
+    /// How many members stand in the configuration of one.
+    pub(super) fn listed_by(&self, node: usize) -> usize {
+        if self.weather.grows { self.weather.voters().max(node + 1) } else { self.weather.members }
+    }
+
+    /// Who is to come by the log, now or earlier.
+    pub(super) fn newcomers(&self) -> Vec<(ReplicaId, SocketAddr)> {
+        let are_due = self.weather.grows && (self.calm || self.now >= GROWS_AT_NS);
+        let all = (0..).map(ReplicaId).zip(self.config.replicas.iter().copied());
+        all.skip(self.weather.voters()).filter(|_| are_due).collect()
+    }
+
     /// What is wished now.
     pub(super) fn wished(&mut self) -> Option<Wish> {
         self.wish = self.wish.filter(|wish| !self.calm && self.now < wish.until);
         self.wish
+    }
+}
+
+/// Asks a replica for the next step with the first of them that it does not have.
+pub(super) fn bring(driver: &mut Driver, newcomers: &[(ReplicaId, SocketAddr)]) {
+    let is_missing =
+        |(member, _): &&(ReplicaId, SocketAddr)| driver.replica().places().get(*member).is_none();
+    if let Some((member, address)) = newcomers.iter().find(is_missing) {
+        driver.change_place(*member, *address, false);
     }
 }
 

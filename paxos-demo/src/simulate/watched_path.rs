@@ -132,6 +132,10 @@ impl FastPath for WatchedPath {
         self.call("expecting a life", |path| path.expect_incarnation(peer, incarnation));
     }
 
+    fn move_member(&mut self, member: ReplicaId, to: SocketAddr) {
+        self.inner.move_member(member, to);
+    }
+
     fn carrier(&self) -> Option<SocketAddr> {
         self.inner.carrier()
     }

@@ -45,6 +45,7 @@ struct Rare {
     observers: usize,
     vote_every_ns: u64,
     watches: bool,
+    grows: bool,
 }
 
 impl Rare {
@@ -72,6 +73,7 @@ impl Rare {
             observers: [0, 0, 0, 0, 0, 1, 1, 2][rng.usize(0..8)],
             vote_every_ns: [0, 0, 0, 60 * MS, 200 * MS][rng.usize(0..5)],
             watches: rng.u8(0..5) == 0,
+            grows: rng.u8(0..3) > 0,
         }
     }
 }
@@ -137,6 +139,8 @@ pub(super) struct Weather {
     pub vote_every_ns: u64,
     /// Clients watch a number before they add to it: the first release does not know that.
     pub watches: bool,
+    /// Those without a vote stand in no earlier member's configuration: they come by the log.
+    pub grows: bool,
     /// A machine whose time of day is ahead by so many milliseconds.
     pub wrong_clock: Option<(usize, i64)>,
     /// How long a killed replica stays away at most.
@@ -214,6 +218,7 @@ impl Weather {
             full_every_ns: rare.full_every_ns,
             vote_every_ns: rare.vote_every_ns,
             // They could not while a member is missing that may be of that release.
+            grows: rare.grows && rare.vote_every_ns > 0,
             watches: rare.watches && rare.gone_every_ns == 0,
             wrong_clock: rare.wrong_clock,
             away_ns_max: [5 * MS, 60 * MS, 300 * MS][rng.usize(0..3)],

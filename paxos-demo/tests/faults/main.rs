@@ -14,10 +14,12 @@ mod recorder;
 mod releases;
 mod site;
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use electrode::abi::Verdict;
+use electrode_replica::Membership;
 use paxos_demo::cli::BackendChoice;
 use paxos_demo::cluster::Spec;
 use paxos_demo::config::Durability;
@@ -149,6 +151,39 @@ fn everything_happens(backend: BackendChoice) {
     run(spec(5, backend), EVERYTHING, |_| {});
 }
 
+/// Three to five vote. A change may meet any fault between any two of its steps, and is given up half-way.
+fn voters_change(backend: BackendChoice) {
+    let (_alone, seed, stop) = (alone(), seed(), &AtomicBool::new(false));
+    let mut site = Site::start(Spec { observers: 2, durability: Durability::Process, ..spec(5, backend) });
+    let recorder = record(&site, 24, Duration::from_millis(2), seed);
+    let config = site.cluster.config();
+    let members = site.cluster.fabric().unwrap().host(0).netns().run(|| Membership::connect(config));
+    let mut members = members.unwrap().unwrap().timeout(Duration::from_millis(500));
+    let operate = move || {
+        let (mut rng, mut changes, since) = (fastrand::Rng::with_seed(seed), 0, Instant::now());
+        while !stop.load(Ordering::Relaxed) || changes < 10 && since.elapsed() < seconds() + common::PATIENCE
+        {
+            let (list, id) = (members.list().unwrap(), rng.usize(0..5));
+            let may_go = list.iter().filter(|member| member.votes).count() > 3;
+            changes += u32::from(if list[id].votes {
+                may_go && members.remove(id).is_ok()
+            } else {
+                members.add(id).is_ok()
+            });
+        }
+        changes
+    };
+    let changes = std::thread::scope(|scope| {
+        let (operator, _stop) = (scope.spawn(operate), common::StopOnDrop(stop));
+        Nemesis::new(EVERYTHING, seed).rage(&mut site, seconds());
+        stop.store(true, Ordering::Relaxed);
+        operator.join().unwrap()
+    });
+    println!("{changes} changes");
+    assert!(changes >= 10);
+    judge(site, recorder);
+}
+
 /// Logs of a few slots and followers that do not look: the kernel's log is full all the time.
 fn logs_are_full(backend: BackendChoice) {
     let mut spec = spec(3, backend);
@@ -231,6 +266,7 @@ macro_rules! on_both_backends {
 on_both_backends! {
     leaders_die: leaders_die_over_udp, leaders_die_over_ebpf;
     everything_happens: everything_happens_over_udp, everything_happens_over_ebpf;
+    voters_change: voters_change_over_udp, voters_change_over_ebpf;
     logs_are_full: logs_are_full_over_udp, logs_are_full_over_ebpf;
     all_die_at_once: all_die_at_once_over_udp, all_die_at_once_over_ebpf;
     all_processes_die_at_once: all_processes_die_at_once_over_udp, all_processes_die_at_once_over_ebpf;

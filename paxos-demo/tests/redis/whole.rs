@@ -61,7 +61,9 @@ fn a_transaction_is_one_op() {
         assert!(client.call(wrong).starts_with("-ERR"), "{wrong:?}");
         assert!(client.call(&["EXEC"]).starts_with("-EXECABORT"), "{wrong:?}");
     }
-    assert_eq!(other.call(&["GET", "a"]), "2");
+    assert_eq!([client.call(&["MULTI"]), client.call(&["SET", "a", "9"])], ["+OK", queued]);
+    assert!(client.call(&["EXEC", "now"]).starts_with("-EXECABORT"));
+    assert_eq!([client.call(&["GET", "a"]), other.call(&["GET", "a"])], ["2", "2"]);
 }
 
 /// A page in a browser can have it send a request like this to any port of the machine that it runs on.

@@ -7,12 +7,12 @@ pub mod copy;
 pub(crate) mod desk;
 mod error;
 pub(crate) mod handout;
+pub mod membership;
 pub(crate) mod packets;
 mod remote;
 pub mod session;
 mod ticket;
 pub(crate) mod verbs;
-pub mod votes;
 
 pub use call::Call;
 pub use error::{Reason, WriteError};

@@ -37,6 +37,8 @@ pub enum Action {
         /// The batch.
         payload: Bytes,
     },
+    /// Look for the members where [`Replica::places`](super::Replica::places) has them, and add those that are new.
+    FollowPlaces,
     /// Send a Prepare again (L6): identical but for the commit number, so the round tag must be a function
     /// of what is repeated here.
     Resend {

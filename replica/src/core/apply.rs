@@ -44,6 +44,7 @@ impl<M: StateMachine> Replica<M> {
         if self.service.electorate() != before {
             self.note_electorate();
         }
+        self.note_places();
     }
 
     /// Applies what is committed and not yet applied of one batch.

@@ -6,6 +6,7 @@
 
 use super::fetch::SNAPSHOT_WINDOW_BYTES;
 use super::gifts::{Gift, Offer, Reader, SNAPSHOT_KEPT_NS};
+use super::pace::{Meanwhile, PAUSE_NS, Pace};
 use super::{Action, Replica, Role};
 use crate::core::snapshot::SnapshotStream;
 use crate::machine::StateMachine;
@@ -14,12 +15,16 @@ use crate::wire::peer::PeerMessage;
 use bytes::Bytes;
 use electrode::types::{OpNumber, ReplicaId, View};
 use std::net::SocketAddr;
+use std::num::NonZeroU64;
 
 /// Between two looks whether more is written.
 const LOOK_NS: u64 = 1_000_000;
-/// What leaves at once while there are commits, and the time until more does: 80 MB/s, an eighth of a leader's time.
-const AT_ONCE_BYTES: u64 = 8 * 1024;
-const PAUSE_NS: u64 = 100_000;
+/// The least that leaves at once while there are commits: some 25 MB/s.
+const AT_ONCE_CHUNKS: u64 = 4;
+/// A snapshot goes so many times as fast as the log behind it grows, which is kept only up to the snapshot's own size.
+const AHEAD_OF_LOG: u64 = 3;
+/// Batches that are looked at to know how fast that is.
+const LOOK_BATCHES: usize = 256;
 
 impl<M: StateMachine> Replica<M> {
     pub(super) fn on_get_state(&mut self, from: ReplicaId, view: View, after: OpNumber, upto: OpNumber) {
@@ -94,16 +99,27 @@ impl<M: StateMachine> Replica<M> {
 
     /// Sends what is owed and due.
     fn give(&mut self) {
-        let (now, view, log_end) = (self.now, self.view, self.log.last_op());
+        let (now, view) = (self.now, self.view);
         for gift in &mut self.donor.gifts {
             let (Reader::Member(to), Some(stream)) = (gift.to, &mut gift.bytes) else { continue };
             let chunk_bytes = self.reach.chunk_bytes(self.config.me, to) as u64;
             if gift.owed.is_empty() || now < gift.next_at {
                 continue;
             }
-            let (before, is_busy) = (gift.owed.start, log_end != gift.log_end);
-            let upto =
-                if is_busy { gift.owed.end.min(gift.owed.start + AT_ONCE_BYTES) } else { gift.owed.end };
+            let (before, mut upto, mut pause_ns) = (gift.owed.start, gift.owed.end, 0);
+            self.donor.rate = None;
+            if let Some(Meanwhile { after, ns }) = gift.pace.look(now, self.commit) {
+                let entries = self.log.entries_from(after.next().max(self.log.first_op()));
+                let grown: u64 = entries.take(LOOK_BATCHES).map(|entry| entry.payload.len() as u64).sum();
+                let (least, wanted) = (AT_ONCE_CHUNKS * chunk_bytes, AHEAD_OF_LOG * grown);
+                if self.donor.device_paces {
+                    let rate = |bytes: u64, ns: u64| bytes * 1_000_000_000 / ns.max(1);
+                    self.donor.rate = NonZeroU64::new(rate(least, PAUSE_NS).max(rate(wanted, ns)));
+                } else {
+                    upto = upto.min(before + least.max(wanted).next_multiple_of(chunk_bytes));
+                    pause_ns = PAUSE_NS;
+                }
+            }
             while gift.owed.start < upto {
                 let offset = gift.owed.start;
                 let Some(bytes) = stream.portion(offset, chunk_bytes.min(upto - offset) as usize) else {
@@ -113,16 +129,21 @@ impl<M: StateMachine> Replica<M> {
                 let (op, total_bytes) = (gift.op, stream.total_bytes());
                 self.outbox.send(to, PeerMessage::SnapshotChunk { view, op, total_bytes, offset, bytes });
             }
-            gift.log_end = log_end;
             if gift.owed.start > before {
                 gift.given_at = now;
             }
-            if gift.owed.start < upto {
-                gift.next_at = now + LOOK_NS;
-            } else if is_busy {
-                gift.next_at = now + PAUSE_NS;
-            }
+            gift.next_at = now + if gift.owed.start < upto { LOOK_NS } else { pause_ns };
         }
+    }
+
+    /// Whether the device spreads snapshots over time, at [`Self::transfer_bytes_per_s`], and not this replica.
+    pub(crate) fn leave_pace_to_device(&mut self, device_paces: bool) {
+        (self.donor.device_paces, self.donor.rate) = (device_paces, None);
+    }
+
+    /// `None`: as fast as it can.
+    pub(crate) fn transfer_bytes_per_s(&self) -> Option<NonZeroU64> {
+        self.donor.rate
     }
 
     /// The snapshot that somebody reads, if it is one that he can use; else another one is begun.
@@ -151,7 +172,7 @@ impl<M: StateMachine> Replica<M> {
             snapshot.in_parts = true;
             self.outbox.push(Action::EncodeSnapshot(Box::new(snapshot)));
             at = self.donor.gifts.len();
-            let (op, log_end) = (self.applied, self.log.last_op());
+            let op = self.applied;
             self.donor.gifts.push(Gift {
                 to,
                 op,
@@ -159,7 +180,7 @@ impl<M: StateMachine> Replica<M> {
                 bytes: None,
                 owed: 0..0,
                 next_at: 0,
-                log_end,
+                pace: Pace::default(),
                 used_at: now,
                 given_at: now,
             });

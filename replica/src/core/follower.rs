@@ -235,6 +235,7 @@ impl<M: StateMachine> Replica<M> {
                 Ok(service) => {
                     self.service = service;
                     self.note_electorate();
+                    self.note_places();
                     (self.applied, self.commit) = (op, op);
                     self.log.reset(op);
                     self.counters.catch_ups += 1;

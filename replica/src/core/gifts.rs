@@ -2,9 +2,11 @@
 //! further ahead than he reads.
 
 use super::NEVER;
+use super::pace::Pace;
 use crate::core::snapshot::SnapshotStream;
 use electrode::types::{OpNumber, ReplicaId};
 use std::net::SocketAddr;
+use std::num::NonZeroU64;
 use std::ops::Range;
 
 /// A snapshot that its reader did not ask for during this time is dropped.
@@ -48,8 +50,7 @@ pub(super) struct Gift {
     pub(super) owed: Range<u64>,
     /// Not before this more is sent.
     pub(super) next_at: u64,
-    /// The end of the log when something was sent last.
-    pub(super) log_end: OpNumber,
+    pub(super) pace: Pace,
     pub(super) used_at: u64,
     /// When something of it was given last.
     pub(super) given_at: u64,
@@ -61,6 +62,9 @@ pub(super) struct Donor {
     pub(super) gifts: Vec<Gift>,
     /// The last one could not be written: not before this is it tried again.
     pub(super) again_at: u64,
+    /// What is asked for leaves in one go, and the device is to spread it at this rate, in bytes a second.
+    pub(super) device_paces: bool,
+    pub(super) rate: Option<NonZeroU64>,
 }
 
 impl Donor {

@@ -110,11 +110,10 @@ impl<M: StateMachine> Replica<M> {
         true
     }
 
-    /// Another replica leads, or none: whoever waits is told.
+    /// Whoever waits is told who leads now, be it this replica in another view, and asks there at once.
     pub(super) fn release_held(&mut self) {
         let Some(Handover { held, .. }) = self.handover.take() else { return };
-        let is_led = matches!(self.role, Role::Follower(_));
-        let status = if is_led { ReplyStatus::NotLeader } else { ReplyStatus::TryAgain };
+        let status = if self.is_led() { ReplyStatus::NotLeader } else { ReplyStatus::TryAgain };
         for (to, client, request, attempt) in held {
             self.answer(to, ClientRequest { client, request, attempt, command: &[] }, status);
         }

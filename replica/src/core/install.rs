@@ -32,6 +32,7 @@ impl<M: StateMachine> Replica<M> {
                 Ok(service) => {
                     self.service = service;
                     self.note_electorate();
+                    self.note_places();
                     self.diverged = None;
                     self.applied = *op;
                     self.commit = self.commit.max(*op);

@@ -433,7 +433,12 @@ impl<M: StateMachine> Replica<M> {
     pub(super) fn answer(&mut self, to: SocketAddr, request: ClientRequest<'_>, status: ReplyStatus) {
         let ClientRequest { client, request, attempt, .. } = request;
         let (leader, view) = (self.leader(), self.view);
-        let result = if status == ReplyStatus::TryAgain { self.why_not_now() } else { &[] };
+        let places = if status == ReplyStatus::NotLeader { self.places().for_clients() } else { Vec::new() };
+        let result = if status == ReplyStatus::TryAgain {
+            self.why_not_now()
+        } else {
+            fitting(&places, self.config.part_bytes_max())
+        };
         self.outbox.reply(to, &ClientReply { status, leader, view, client, request, attempt, result });
     }
 

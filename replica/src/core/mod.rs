@@ -22,17 +22,18 @@
 //! | `capacity` | no write that makes the state larger than a member can hold | |
 //! | `clocks` | the time of the group, whichever clock is wrong | |
 //! | `follower` | takes what the leader ordered, asks for what is missing | 4.1 |
+//! | `messages` | what other members say, handed on | |
 //! | `apply` | committed ops become state and replies | 4.1 |
 //! | `absence` | members that do not answer are named | |
 //! | `suspicion`, `contact` | when a leader counts as gone, and when it finds itself alone | 4.2 |
 //! | `handover` | a leader leaves without being missed | |
 //! | `gate` | closing and opening the fast path | rules U1 to U6 |
 //! | `view_change`, `install` | the next view and its log | 4.2 |
-//! | `fetch`, `donor`, `progress` | state transfer, both sides | 5.2 |
+//! | `fetch`, `donor`, `pace`, `progress` | state transfer, both sides | 5.2 |
 //! | `recovery` | after a loss of memory | 4.3 |
 //! | `durable` | mode `disk` | |
 //! | `trail`, `compare` | members that are no longer alike notice it | |
-//! | `electorate`, `votes` | who votes, and how that changes | |
+//! | `electorate`, `votes`, `places` | who votes, where members are, and how that changes | |
 //! | `formation`, `past` | who the members are, in which life, and whether they remember the last one | |
 //!
 //! This file holds what they share.
@@ -72,9 +73,12 @@ mod host;
 mod install;
 mod leader;
 mod lease;
+mod messages;
 mod news;
+mod pace;
 mod parts;
 mod past;
+mod places;
 mod progress;
 mod reach;
 mod reads;
@@ -113,7 +117,6 @@ use capacity::Capacity;
 use clocks::Clocks;
 use durable::Stored;
 use electrode::types::{OpNumber, ReplicaId, View};
-use fetch::Chunk;
 use follower::Follower;
 use formation::Formation;
 use founding::Foundings;
@@ -182,6 +185,7 @@ pub struct Replica<M> {
     changeable: Changeable,
     /// Who votes, as others say.
     heard_electorate: Option<Electorate>,
+    placing: places::Placing,
     vow: Vow,
     vows: Vows,
     /// Since this op, at the latest, a leader was not as this replica.
@@ -232,7 +236,8 @@ impl<M: StateMachine> Replica<M> {
             Role::ViewChange(change) => change.deadline(),
             Role::Recovering(recovery) => recovery.deadline(),
         };
-        let deadline = role.min(self.formation.deadline()).min(self.donor.deadline());
+        let deadline =
+            role.min(self.formation.deadline()).min(self.donor.deadline()).min(self.places_deadline());
         (deadline != NEVER).then_some(deadline)
     }
 
@@ -249,6 +254,7 @@ impl<M: StateMachine> Replica<M> {
         }
         self.formation_tick();
         self.donor_tick();
+        self.places_tick();
         self.look_for_the_absent();
         match self.role {
             Role::Forming(_) => self.suspicion_tick(),
@@ -257,132 +263,6 @@ impl<M: StateMachine> Replica<M> {
             Role::ViewChange(_) => self.view_change_tick(),
             Role::Recovering(_) => self.recovery_tick(),
             Role::Freezing(_) | Role::Stopped => {}
-        }
-    }
-
-    /// A member said something that it had not said before: it can be heard now. An old message that arrives once
-    /// more, or late, is none of that.
-    pub fn on_member_heard(&mut self, now: u64, from: ReplicaId, incarnation: u32) {
-        self.advance(now);
-        self.is_heard(from);
-        if let Role::Leader(leader) = &mut self.role
-            && self.formation.incarnation(from) == Some(incarnation)
-        {
-            leader.contact.hear(self.now, from);
-        }
-    }
-
-    /// A message arrived that is not its sender's newest: doubled, overtaken, or sent again by somebody who kept it
-    /// (U9). What is of its moment does not count.
-    pub fn on_old_message(&mut self, now: u64, from: ReplicaId, incarnation: u32, message: PeerMessage) {
-        if message.is_of_its_moment() {
-            self.counters.ignored += 1;
-        } else {
-            self.on_peer_message(now, from, incarnation, message);
-        }
-    }
-
-    /// A message of another member arrived; `from` and `incarnation` are those of the packet's header.
-    pub fn on_peer_message(&mut self, now: u64, from: ReplicaId, incarnation: u32, message: PeerMessage) {
-        self.advance(now);
-        let stranger = from.index() >= self.config.everybody() || from == self.config.me || incarnation == 0;
-        if stranger
-            || self.is_vain(from, &message)
-            || matches!(self.role, Role::Stopped)
-            || !message.is_plausible(self.view)
-        {
-            self.counters.ignored += 1;
-            return;
-        }
-        match message {
-            PeerMessage::Hello { config_hash, born } => {
-                self.on_hello(from, incarnation, config_hash, born);
-            }
-            PeerMessage::Welcome { config_hash, incarnation: mine, born } => {
-                self.on_welcome(from, incarnation, config_hash, mine, born);
-            }
-            PeerMessage::Refused { incarnation: mine, reason } => {
-                self.on_refused(from, incarnation, mine, reason);
-            }
-            PeerMessage::Met { incarnation: mine, life, in_view, held }
-                if mine == self.config.incarnation =>
-            {
-                self.on_met(from, life, in_view, held);
-            }
-            PeerMessage::Founding { number, answers, asks } => {
-                self.on_founding(from, incarnation, number, answers, asks);
-            }
-            PeerMessage::Remembers { life } => self.on_remembers(from, incarnation, life),
-            // Said when they meet, which each of the two learns at its own time.
-            PeerMessage::Host { unix_ms, state_bytes }
-                if self.formation.incarnation(from).is_none_or(|known| known == incarnation) =>
-            {
-                self.on_host(from, unix_ms, state_bytes);
-            }
-            PeerMessage::Reach { payload_bytes }
-                if self.formation.incarnation(from).is_none_or(|known| known == incarnation) =>
-            {
-                self.on_reach(from, payload_bytes);
-            }
-            PeerMessage::Vow { ns } => self.vows.set(from, incarnation, ns),
-            PeerMessage::Voters { who, members } => self.on_voters(from, incarnation, who, members),
-            // What follows is only for those who introduced themselves: a late message of an earlier life
-            // says nothing about this one.
-            _ if self.formation.incarnation(from) != Some(incarnation) => self.counters.ignored += 1,
-            message => {
-                // Nobody says any of this before there is a group, but for the question whether there is one.
-                self.formation.begun |= !matches!(message, PeerMessage::AskStartView { .. });
-                self.formation.late |= message.view().is_some_and(|view| view >= CHANGEABLE);
-                self.on_group_message(now, from, message);
-            }
-        }
-    }
-
-    /// What members say to each other who have met.
-    fn on_group_message(&mut self, now: u64, from: ReplicaId, message: PeerMessage) {
-        match message {
-            PeerMessage::NeedPrepares { view, have, upto } => self.on_need_prepares(from, view, have, upto),
-            PeerMessage::Stable { view, op } => self.on_stable(from, view, op),
-            PeerMessage::Suspect { view } => self.on_suspect(from, view),
-            PeerMessage::StartViewChange { view } => self.on_start_view_change(from, view),
-            PeerMessage::DoViewChange { view, vote } => self.on_do_view_change(from, view, vote, None),
-            PeerMessage::DoViewChangeAmong { view, vote, who } => {
-                self.on_do_view_change(from, view, vote, Some(who));
-            }
-            PeerMessage::Fetching { view } => self.on_fetching(from, view),
-            PeerMessage::StartView { view, start } => self.on_start_view(from, view, start),
-            PeerMessage::AskStartView { view } if view <= self.view => self.tell_start(from),
-            PeerMessage::AskStartView { view } => self.on_newer_view(now, view),
-            PeerMessage::Recovery { nonce, view } => self.on_recovery(from, nonce, view),
-            PeerMessage::RecoveryResponse { nonce, view, start } => {
-                self.on_recovery_response(from, nonce, view, start);
-            }
-            PeerMessage::NotNormal { nonce, recovering } => self.on_not_normal(from, nonce, recovering),
-            PeerMessage::GetState { view, after, upto } => self.on_get_state(from, view, after, upto),
-            PeerMessage::NewState { view, ordered_in, first, last, payload } => {
-                // A copy: the datagram's buffer is larger than the batch.
-                let payload = self.payloads.copy(&payload);
-                self.on_new_state(from, view, LogEntry { view: ordered_in, first, last, payload });
-            }
-            PeerMessage::StateGone { view, oldest } => self.on_state_gone(from, view, oldest),
-            PeerMessage::GetSnapshot { op, offset } => self.on_get_snapshot(from, op, offset),
-            PeerMessage::SnapshotChunk { view, op, total_bytes, offset, bytes } => {
-                self.on_snapshot_chunk(from, Chunk { view, op, total_bytes, offset, bytes });
-            }
-            PeerMessage::Fingerprint { op, fingerprint, oldest } => {
-                self.on_fingerprint(from, op, fingerprint, oldest);
-            }
-            PeerMessage::AskFingerprint { op } => self.on_ask_fingerprint(from, op),
-            PeerMessage::Hello { .. }
-            | PeerMessage::Welcome { .. }
-            | PeerMessage::Refused { .. }
-            | PeerMessage::Met { .. }
-            | PeerMessage::Remembers { .. }
-            | PeerMessage::Host { .. }
-            | PeerMessage::Reach { .. }
-            | PeerMessage::Vow { .. }
-            | PeerMessage::Voters { .. }
-            | PeerMessage::Founding { .. } => self.counters.ignored += 1,
         }
     }
 

@@ -22,6 +22,7 @@ use super::{Action, Electorate, Intent, Recovery, Replica, Role, Warning};
 use crate::core::plant::Plant;
 use crate::machine::StateMachine;
 use crate::wire::peer::PeerMessage;
+use crate::wire::place::Places;
 use electrode::types::{OpNumber, ReplicaId, View};
 use serde::{Deserialize, Serialize};
 
@@ -57,6 +58,9 @@ pub struct Past {
     /// Who votes since the last change that was applied here.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     electorate: Option<Electorate>,
+    /// Where the log has put members.
+    #[serde(default, skip_serializing_if = "Places::is_empty")]
+    pub(super) places: Places,
 }
 
 impl Past {

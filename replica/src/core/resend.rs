@@ -9,6 +9,7 @@
 //! A batch leaves the log as it went in, so a resend is identical to the first send.
 
 use super::action::Outbox;
+use super::pace::{self, Pace};
 use super::{Action, NEVER, ReplicaConfig};
 use crate::core::log::Log;
 use electrode::abi::MEMBERS_MAX;
@@ -17,6 +18,11 @@ use electrode::types::{OpNumber, ReplicaId, ReplicaSet};
 /// Batches that leave at once for one who misses many, and the time until more do.
 const AT_ONCE: usize = 32;
 const PAUSE_NS: u64 = 100_000;
+/// One who lacks more committed ops than so many answers hold is far behind. While others commit he gets so many ops for each new one, and
+/// so many batches at least.
+const FAR_ANSWERS: u64 = 16;
+const OPS_FOR_ONE: u64 = 2;
+const AT_LEAST: usize = 3;
 
 #[derive(Copy, Clone, Debug)]
 struct Progress {
@@ -36,6 +42,10 @@ struct Progress {
     /// Last op that it asked for, and when it gets more of them.
     asked_upto: OpNumber,
     go_on_at: u64,
+    /// While it is far behind: ops that it may get, and not before when.
+    pace: Pace,
+    credit: u64,
+    paced_until: u64,
 }
 
 impl Progress {
@@ -50,6 +60,9 @@ impl Progress {
             repaired_at: 0,
             asked_upto: OpNumber(0),
             go_on_at: NEVER,
+            pace: Pace::default(),
+            credit: 0,
+            paced_until: 0,
         }
     }
 }
@@ -216,7 +229,17 @@ impl Resender {
         outbox: &mut Outbox,
     ) -> u64 {
         let peer = &mut self.peers[to.index()];
+        if now < peer.paced_until && peer.credit == 0 {
+            peer.go_on_at = peer.paced_until;
+            return 0;
+        }
         peer.go_on_at = NEVER;
+        let is_far = peer.repaired.0 + FAR_ANSWERS * self.repair_ops < commit.0;
+        let meanwhile = peer.pace.look(now, commit).filter(|_| is_far);
+        if let Some(meanwhile) = &meanwhile {
+            peer.credit = (peer.credit + OPS_FOR_ONE * (commit.0 - meanwhile.after.0)).min(self.repair_ops);
+            peer.paced_until = now + pace::PAUSE_NS;
+        }
         let mut sent = 0;
         for entry in log.entries_from(peer.repaired.next()) {
             if entry.first > peer.asked_upto {
@@ -227,7 +250,12 @@ impl Resender {
                 peer.go_on_at = now + PAUSE_NS;
                 break;
             }
+            if meanwhile.is_some() && peer.credit == 0 && sent >= AT_LEAST {
+                peer.go_on_at = peer.paced_until;
+                break;
+            }
             let (first, last, payload) = (entry.first, entry.last, entry.payload.clone());
+            peer.credit = peer.credit.saturating_sub(last.0 - first.0 + 1);
             let targets = ReplicaSet::EMPTY.with(to);
             outbox.push(Action::Resend { first, last, commit, payload, targets });
             peer.repaired = last;

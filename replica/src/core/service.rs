@@ -9,6 +9,7 @@ use crate::core::trail::Trail;
 use crate::digest::{Chain, Digest};
 use crate::machine::{ANSWER_BYTES_MAX, At, Changes, Ground, Halt, StateMachine};
 use crate::wire::batch::BatchEntry;
+use crate::wire::place::Places;
 use electrode::types::OpNumber;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -23,6 +24,7 @@ pub struct Service<M> {
     trail: Trail,
     /// Who votes, if an op ever said so.
     electorate: Option<Electorate>,
+    places: Places,
     /// What was changed, where somebody wants to know.
     changes: Option<Changes>,
 }
@@ -51,6 +53,7 @@ impl<M: StateMachine> Service<M> {
             partial: Partial::default(),
             history,
             electorate: None,
+            places: Places::default(),
             changes: None,
         }
     }
@@ -76,9 +79,9 @@ impl<M: StateMachine> Service<M> {
         let at = At::new(op.0, self.clock_ms);
         let Self { machine, clients, partial, changes, .. } = self;
         machine.advance(at);
-        let (voters, mut done) = (entry.voters(), Ok(()));
+        let (voters, place, mut done) = (entry.voters(), entry.place(), Ok(()));
         let result = match partial.join(&entry) {
-            Some(command) if !entry.is_no_op() && voters.is_none() => {
+            Some(command) if !entry.is_no_op() && voters.is_none() && place.is_none() => {
                 clients.commit(entry.client, entry.request, |answer| {
                     if let Some(changes) = changes
                         && catch_unwind(AssertUnwindSafe(|| machine.changes(command, changes))).is_err()
@@ -97,6 +100,7 @@ impl<M: StateMachine> Service<M> {
         if let Some(voters) = voters {
             self.electorate = Some(Electorate::new(op, voters));
         }
+        self.places.learn(&place);
         self.history = self
             .history
             .word(op.0)
@@ -137,6 +141,7 @@ impl<M: StateMachine> Service<M> {
             image: self.machine.image(),
             sessions: self.clients.snapshot(),
             electorate: self.electorate,
+            places: self.places.clone(),
             partial: if self.partial.is_waiting() { self.partial.clone() } else { Partial::default() },
             in_parts: false,
         }
@@ -149,15 +154,23 @@ impl<M: StateMachine> Service<M> {
         bytes: &[u8],
         client_sessions_max: usize,
     ) -> Result<(Self, OpNumber), SnapshotError> {
-        let Restored { op, clock_ms, history, machine, clients, partial, electorate } =
+        let Restored { op, clock_ms, history, machine, clients, partial, electorate, places } =
             snapshot::decode(bytes, machine, client_sessions_max)?;
         let trail = Trail::new(op, fingerprint(history, &machine));
-        Ok((Self { machine, clock_ms, clients, partial, history, trail, electorate, changes: None }, op))
+        Ok((
+            Self { machine, clock_ms, clients, partial, history, trail, electorate, places, changes: None },
+            op,
+        ))
     }
 
     /// Who votes by the last applied op that says so; `None`: those that founded the group.
     pub fn electorate(&self) -> Option<Electorate> {
         self.electorate
+    }
+
+    /// Where applied ops have put members.
+    pub fn places(&self) -> &Places {
+        &self.places
     }
 
     /// From now on, or no longer, is noted what commands change.

@@ -10,7 +10,8 @@
 //! | sessions, in order of eviction | `client u64, request u64, result_bytes u32, result` |
 //! | a command in parts | `client u64, request u64, next u16, parts u16, bytes u32` and what is there; zeros: none |
 //!
-//! Where an op changed who votes, eight is added to the format, and the snapshot ends with `since u64, voters u32`.
+//! Where an op changed who votes, eight is added to the format, and the snapshot ends with `since u64, voters u32`. Where one said
+//! where a member is, sixteen is added, and the [`Places`] stand behind all else.
 //!
 //! Format 2 is that of the key-value store of `paxos-demo`: the version is 0, and the number of its pairs stands in place
 //! of the image's length ([`Image::counted`]).
@@ -27,6 +28,7 @@ use crate::core::client_table::{ClientTable, Sessions};
 use crate::core::large::{COMMAND_BYTES_MAX, Partial};
 use crate::digest::{Chain, Digest};
 use crate::machine::{At, Image, RestoreError, StateMachine};
+use crate::wire::place::Places;
 use bytes::Bytes;
 use electrode::types::{OpNumber, ReplicaSet};
 use std::fmt;
@@ -47,6 +49,8 @@ const MEASURED: u32 = 3;
 const COUNTED: u32 = 2;
 /// Added to either: who votes stands at the end.
 const ELECTED: u32 = 8;
+/// Likewise: where members are.
+const PLACED: u32 = 16;
 
 #[derive(FromBytes, IntoBytes, Immutable, KnownLayout, Unaligned)]
 #[repr(C)]
@@ -100,7 +104,9 @@ pub enum SnapshotError {
     #[error("not a snapshot")]
     Magic,
     /// Written by another version.
-    #[error("snapshot of format {0}; this program reads {COUNTED}, {MEASURED}, {counted} and {measured}", counted = COUNTED + ELECTED, measured = MEASURED + ELECTED)]
+    #[error(
+        "snapshot of format {0}; this program reads {COUNTED} and {MEASURED}, also with {ELECTED} and {PLACED} added"
+    )]
     Version(u32),
     /// Cut short.
     #[error("snapshot is cut short in its {0}")]
@@ -138,6 +144,7 @@ pub struct Snapshot {
     pub(crate) sessions: Sessions,
     pub(crate) partial: Partial,
     pub(crate) electorate: Option<Electorate>,
+    pub(crate) places: Places,
     /// It is for somebody who takes it in parts.
     pub(crate) in_parts: bool,
 }
@@ -168,6 +175,7 @@ pub(crate) struct Restored<M> {
     pub(crate) clients: ClientTable,
     pub(crate) partial: Partial,
     pub(crate) electorate: Option<Electorate>,
+    pub(crate) places: Places,
 }
 
 impl fmt::Debug for Snapshot {
@@ -276,7 +284,8 @@ impl Snapshot {
         Header {
             magic: MAGIC,
             format: (if self.image.counted.is_some() { COUNTED } else { MEASURED }
-                + if self.electorate.is_some() { ELECTED } else { 0 })
+                + if self.electorate.is_some() { ELECTED } else { 0 }
+                + if self.places.is_empty() { 0 } else { PLACED })
             .into(),
             image_version: self.image.version.into(),
             checksum: 0.into(),
@@ -295,6 +304,7 @@ impl Snapshot {
             + size_of::<PartialHeader>()
             + self.partial.command.len()
             + self.electorate.map_or(0, |_| size_of::<ElectorateRow>())
+            + self.places.bytes().len()
     }
 
     /// What follows the image.
@@ -317,9 +327,11 @@ impl Snapshot {
         };
         out.write_all(header.as_bytes())?;
         out.write_all(&self.partial.command)?;
-        let Some(electorate) = self.electorate else { return Ok(()) };
-        let (since, voters) = (electorate.since.0.into(), electorate.voters().mask().into());
-        out.write_all(ElectorateRow { since, voters }.as_bytes())
+        if let Some(electorate) = self.electorate {
+            let (since, voters) = (electorate.since.0.into(), electorate.voters().mask().into());
+            out.write_all(ElectorateRow { since, voters }.as_bytes())?;
+        }
+        out.write_all(&self.places.bytes())
     }
 }
 
@@ -335,8 +347,7 @@ pub(crate) fn decode<M: StateMachine>(
     let mut rest = bytes;
     let header: &Header = fixed("header", &mut rest)?;
     let (found, image_version) = (header.format.get(), header.image_version.get());
-    let is_elected = found >= ELECTED;
-    let format = if is_elected { found - ELECTED } else { found };
+    let format = found & !(ELECTED | PLACED);
     if !(format == MEASURED || format == COUNTED && image_version == 0) {
         return Err(SnapshotError::Version(found));
     }
@@ -359,8 +370,8 @@ pub(crate) fn decode<M: StateMachine>(
         rest = behind;
     }
     // A machine may have had no digest when it wrote the image, or may have none any more.
-    let (kept, found) = (header.contents.get(), machine.stats().digest);
-    if kept != found && (format == COUNTED || (kept != 0 && found != 0)) {
+    let (kept, digest) = (header.contents.get(), machine.stats().digest);
+    if kept != digest && (format == COUNTED || (kept != 0 && digest != 0)) {
         return Err(SnapshotError::Inconsistent("the state does not have the digest that it should have"));
     }
 
@@ -390,7 +401,7 @@ pub(crate) fn decode<M: StateMachine>(
     if !waits && partial != Partial::default() {
         return Err(SnapshotError::Inconsistent("a command in parts that cannot be"));
     }
-    let electorate = if is_elected {
+    let electorate = if found & ELECTED != 0 {
         let row: &ElectorateRow = fixed("voters", &mut rest)?;
         Some(Electorate::new(OpNumber(row.since.get()), ReplicaSet::from_mask(row.voters.get())))
     } else {
@@ -398,6 +409,11 @@ pub(crate) fn decode<M: StateMachine>(
     };
     if electorate.is_some_and(|electorate| electorate.size() == 0) {
         return Err(SnapshotError::Inconsistent("nobody votes"));
+    }
+    let mut places = Places::default();
+    if found & PLACED != 0 {
+        let read = Places::parse(std::mem::take(&mut rest)).filter(|places| !places.is_empty());
+        places = read.ok_or(SnapshotError::Inconsistent("addresses of members that cannot be"))?;
     }
     if !rest.is_empty() {
         return Err(SnapshotError::Trailing(rest.len()));
@@ -410,6 +426,7 @@ pub(crate) fn decode<M: StateMachine>(
         clients,
         partial,
         electorate,
+        places,
     })
 }
 

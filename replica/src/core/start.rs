@@ -110,6 +110,7 @@ impl<M: StateMachine> Replica<M> {
             clocks: Clocks::new(config.everybody()),
             changeable: Changeable::new(config.everybody()),
             heard_electorate: None,
+            placing: Default::default(),
             vow: Vow::default(),
             vows: Vows::new(config.everybody()),
             diverged: None,
@@ -124,6 +125,9 @@ impl<M: StateMachine> Replica<M> {
             counters: Counters::default(),
             config,
         };
+        if !replica.places().is_empty() {
+            replica.outbox.push(Action::FollowPlaces);
+        }
         replica.remember(memory)?;
         replica.formation_tick();
         Ok(replica)
@@ -163,6 +167,7 @@ impl<M: StateMachine> Replica<M> {
                         return Err(StartError::Misnamed(restored));
                     }
                     self.service = service;
+                    self.note_places();
                     (self.applied, self.commit) = (op, op);
                     self.log.reset(op);
                 }

@@ -15,7 +15,7 @@ use bytes::BytesMut;
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
 use thiserror::Error;
 
-/// What became of a wish to change who votes.
+/// What became of a wish to change who votes, or where a member is.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum VoteChange {
     /// It is as it was wished.
@@ -40,7 +40,7 @@ pub enum Waits {
     #[error("another change is under way")]
     Other,
     /// The view in which it can be done, and its first op.
-    #[error("the group goes on in a view in which voters can change")]
+    #[error("the group goes on in a view in which members can change")]
     View,
     /// Who gets a vote says something.
     #[error("replica {0} does not answer yet: start it, if it does not run")]
@@ -48,6 +48,9 @@ pub enum Waits {
     /// Some member may not understand.
     #[error("replica {0} has not said that it knows of this: upgrade it, if it runs an earlier release")]
     Release(ReplicaId),
+    /// Who moves does not run.
+    #[error("replica {0} is still heard where it is: stop it there, if it runs")]
+    Stop(ReplicaId),
     /// A new leader hears who has what.
     #[error("a new leader looks who is there")]
     Others,
@@ -68,14 +71,10 @@ pub enum Waits {
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Error)]
 pub enum Obstacle {
     /// Nobody has this index.
-    #[error(
-        "there is no replica {0}: add it to cluster.toml with `votes = false`, and have every replica read that (SIGHUP)"
-    )]
+    #[error("there is no replica {0}: a new one comes by `member add {0} ADDRESS`")]
     Unknown(ReplicaId),
     /// Another member has an older cluster.toml.
-    #[error(
-        "replica {to} does not know replica {member}: have it read a cluster.toml that names it (SIGHUP)"
-    )]
+    #[error("replica {to} does not know replica {member}: `member add {member} ADDRESS` tells everybody")]
     Stranger {
         /// Who is to vote.
         member: ReplicaId,
@@ -94,6 +93,17 @@ pub enum Obstacle {
         /// What it takes.
         quorum: usize,
     },
+    /// A newcomer has the next index.
+    #[error("there is no replica {member}, and a new one would be replica {next}")]
+    NotNext {
+        /// What was asked for.
+        member: ReplicaId,
+        /// What is free.
+        next: usize,
+    },
+    /// Who moves is away for a while.
+    #[error("too few would be left while replica {0} is stopped: add another one, or bring one back first")]
+    Needed(ReplicaId),
     /// Somebody has to vote.
     #[error("replica {0} is the only one that votes")]
     Last(ReplicaId),
@@ -141,15 +151,16 @@ impl<M: StateMachine> Replica<M> {
             self.say_hello(member);
             return VoteChange::UnderWay(Waits::Answer(member));
         }
-        let is_old = |other: &ReplicaId| !self.knows_of_changes(*other);
-        if let Some(old) = self.config.others().iter().filter(|other| self.answers_now(*other)).find(is_old) {
-            self.say_hello(old);
-            return VoteChange::UnderWay(Waits::Release(old));
+        if let Some(waits) = self.waits_for_releases() {
+            return VoteChange::UnderWay(waits);
         }
         if let Some(obstacle) = self.obstacle(member, voters) {
             if let Obstacle::Stranger { to, .. } = obstacle {
                 // Its word that it knows by now may be lost.
                 self.say_hello(to);
+                if self.places().get(member).is_some() {
+                    return VoteChange::UnderWay(Waits::Commit);
+                }
             }
             // Who follows a new leader may not have said so yet.
             let is_new = matches!(&self.role, Role::Leader(leader) if self.now < leader.since + self.config.step_down_ns);
@@ -194,8 +205,21 @@ impl<M: StateMachine> Replica<M> {
         })
     }
 
-    /// What has to be first. Some of it begins here.
-    fn waits_for(&mut self, member: ReplicaId, votes: bool, is_committed: bool) -> Option<Waits> {
+    /// M5: all that are there know of changes.
+    pub(super) fn waits_for_releases(&mut self) -> Option<Waits> {
+        let is_old = |other: &ReplicaId| self.answers_now(*other) && !self.knows_of_changes(*other);
+        let old = self.config.others().iter().find(is_old)?;
+        self.say_hello(old);
+        Some(Waits::Release(old))
+    }
+
+    /// Parts of a command stay together.
+    pub(super) fn waits_for_parts(&self) -> Option<Waits> {
+        matches!(&self.role, Role::Leader(leader) if leader.batcher.next_holds_part()).then_some(Waits::Other)
+    }
+
+    /// Makes the next step towards a view in which members can change, unless this is one.
+    pub(super) fn waits_for_view(&mut self) -> Option<Waits> {
         let Role::Leader(leader) = &self.role else { return Some(Waits::View) };
         // M2: what was inherited is committed by an op of this view.
         let is_settled = self.commit > leader.start.length;
@@ -212,6 +236,14 @@ impl<M: StateMachine> Replica<M> {
             }
             return Some(Waits::View);
         }
+        None
+    }
+
+    /// What has to be first. Some of it begins here.
+    fn waits_for(&mut self, member: ReplicaId, votes: bool, is_committed: bool) -> Option<Waits> {
+        let (None, Role::Leader(leader)) = (self.waits_for_view(), &self.role) else {
+            return Some(Waits::View);
+        };
         if !is_committed {
             return Some(Waits::Other);
         }
@@ -220,13 +252,11 @@ impl<M: StateMachine> Replica<M> {
             return Some(Waits::Successor(member));
         }
         let ops = self.lacks(member);
-        // Parts of a command stay together.
-        let is_whole = !leader.batcher.next_holds_part();
         if votes && ops > 0 && leader.rounds.is_empty() && leader.batcher.queued_ops() == 0 {
             // What came by a snapshot is acknowledged with the next op.
             self.prepare_barrier();
         }
-        if votes && ops > 0 { Some(Waits::Log { member, ops }) } else { (!is_whole).then_some(Waits::Other) }
+        if votes && ops > 0 { Some(Waits::Log { member, ops }) } else { self.waits_for_parts() }
     }
 
     /// Whether a member has said, in the life in which it was met last, that it knows of changes.
@@ -235,7 +265,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Whether this leader heard a member lately.
-    fn answers_now(&self, member: ReplicaId) -> bool {
+    pub(super) fn answers_now(&self, member: ReplicaId) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
         let lately = self.now.saturating_sub(self.config.step_down_ns);
         member == self.config.me
@@ -255,13 +285,18 @@ impl<M: StateMachine> Replica<M> {
 
     /// M1: from this op on these vote.
     fn order_voters(&mut self, voters: ReplicaSet) {
+        self.order_own(&voters.mask().to_le_bytes());
+        // L12: what a lease rests on were acks of others.
+        self.lose_lease();
+    }
+
+    /// An op of no client, in a batch of its own.
+    pub(super) fn order_own(&mut self, command: &[u8]) {
         let time_ms = self.group_time_ms();
         let mut payload = BytesMut::new();
         batch::encode_header(time_ms, &mut payload);
-        BatchEntry::whole(0, 0, &voters.mask().to_le_bytes()).encode(&mut payload);
+        BatchEntry::whole(0, 0, command).encode(&mut payload);
         self.order(1, self.now, payload.freeze());
-        // L12: what a lease rests on were acks of others.
-        self.lose_lease();
     }
 }
 

@@ -11,6 +11,8 @@ mod events;
 mod inbox;
 mod keeping;
 mod narrow;
+mod pacing;
+mod places;
 mod reading;
 mod renewal;
 mod repeats;
@@ -20,6 +22,7 @@ mod tick;
 mod votes;
 mod way;
 
+use std::net::SocketAddr;
 use std::os::fd::AsFd;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -40,6 +43,7 @@ use self::tick::{FollowerLoad, until_turn};
 use self::way::Way;
 use super::hatch::{Hatch, Inside};
 use super::reception::Reception;
+use crate::client::session;
 use crate::core::plant::{Plant, Plants};
 use crate::core::{About, Fatal, Replica};
 use crate::machine::StateMachine;
@@ -79,6 +83,11 @@ pub struct Driver<M> {
     plants: Plants,
     /// Everybody else.
     peers: ReplicaSet,
+    /// Where the configuration has the members, and who in this process wants to know where they are.
+    listed: Vec<SocketAddr>,
+    clients: Vec<session::Group>,
+    /// Known while a state is given away.
+    device_paces: Option<bool>,
     /// When the next Prepare is for all of them, however far behind.
     to_all_at: u64,
     log_slots: u64,
@@ -99,7 +108,7 @@ pub struct Driver<M> {
     /// Somebody in this process looks at the member now and then.
     monitor: Monitor,
     keys: Option<KeySource>,
-    settings: Option<SettingsSource>,
+    settings: Option<Box<SettingsSource>>,
     leaving: Arc<Mutex<Leaving>>,
 }
 
@@ -121,6 +130,9 @@ impl<M: StateMachine> Driver<M> {
         inbox.events.replica = me.0;
         inbox.ways.doubt(config.others());
         Ok(Self {
+            listed: endpoint.members().to_vec(),
+            clients: Vec::new(),
+            device_paces: None,
             endpoint,
             incarnation,
             plants,
@@ -229,6 +241,7 @@ impl<M: StateMachine> Driver<M> {
         self.attend();
         self.grant_wishes()?;
         self.look_at_ways()?;
+        self.pace_transfer();
         self.act()?;
         self.send()?;
         if self.plants.has(Plant::P23) {

@@ -218,7 +218,9 @@ impl RawNode {
         let (publish, status) = watch::channel(first);
         let applied = Arc::new(AtomicU64::new(0));
         let [stop, hurry] = [(); 2].map(|()| Arc::new(AtomicBool::new(false)));
-        let calls = Calls::new(Members::new(&group), id.into());
+        let members = Members::new(&group);
+        driver.guide(members.clone());
+        let calls = Calls::new(members, id.into());
         let reception =
             Reception::new(jobs, Arc::clone(&desk.counter), calls, publish.clone(), Arc::clone(&applied));
         driver.serve(reception)?;

@@ -6,13 +6,14 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use electrode::Endpoint;
 use electrode::types::ReplicaId;
 
 use super::config::{Batching, ClusterConfig, ConfigError, Durability, LogLevel, Timeouts};
 use super::group::Group;
 use super::names::Names;
-use crate::client::session;
+
+/// Has the member look for the others there, and says who has moved.
+type Locate<'a> = dyn FnMut(Vec<SocketAddr>) -> electrode::Result<Vec<String>> + 'a;
 
 /// Where a member's settings come from, and those that it has.
 #[derive(Debug)]
@@ -22,7 +23,6 @@ pub struct SettingsSource {
     current: Group,
     /// Of the file, whatever the command line said.
     durability: Option<Durability>,
-    clients: Option<session::Group>,
     set_log_level: fn(LogLevel),
     names: Names,
     /// The file names a host that is being looked up.
@@ -53,7 +53,7 @@ impl SettingsSource {
     pub fn new(path: PathBuf, asked: Arc<AtomicBool>, current: Group) -> Self {
         let durability = Group::load(&path).ok().map(|file| file.durability);
         let names = Names::new(&current);
-        Self { path, asked, current, durability, clients: None, set_log_level: drop, names, waits: false }
+        Self { path, asked, current, durability, set_log_level: drop, names, waits: false }
     }
 
     /// The same, read again on SIGHUP, which no longer ends the process.
@@ -62,12 +62,6 @@ impl SettingsSource {
         let asked = Arc::new(AtomicBool::new(false));
         signal_hook::flag::register(signal_hook::consts::SIGHUP, Arc::clone(&asked))?;
         Ok(Self::new(path, asked, current))
-    }
-
-    /// Clients in this process with this group, or a clone of it, follow the members.
-    #[must_use]
-    pub fn with_clients(self, clients: session::Group) -> Self {
-        Self { clients: Some(clients), ..self }
     }
 
     /// Has `set` called with the file's log level, now and whenever that changes.
@@ -91,7 +85,7 @@ impl SettingsSource {
     pub(super) fn follow_hosts(
         &mut self,
         me: ReplicaId,
-        endpoint: &mut Endpoint,
+        locate: &mut Locate<'_>,
     ) -> Result<Vec<String>, Refused> {
         if !self.names.take_news() {
             return Ok(Vec::new());
@@ -101,12 +95,8 @@ impl SettingsSource {
         };
         let own = self.current.replicas[me.index()];
         let found = std::mem::replace(&mut replicas[me.index()], own);
-        endpoint.move_members(&replicas)?;
-        let moved = moved(&self.current.replicas, &replicas);
+        let moved = locate(replicas.clone())?;
         self.current.replicas = replicas;
-        if let Some(clients) = &self.clients {
-            clients.follow(&self.current);
-        }
         if found == own { Ok(moved) } else { Err(Refused::Elsewhere(found.ip())) }
     }
 
@@ -115,7 +105,7 @@ impl SettingsSource {
     pub(super) fn renew(
         &mut self,
         me: ReplicaId,
-        endpoint: &mut Endpoint,
+        locate: &mut Locate<'_>,
     ) -> Result<Option<(&Group, Vec<String>)>, Refused> {
         self.waits = false;
         let mut new = match Group::load_with(&self.path, &mut |host| self.names.look_up(host)) {
@@ -130,12 +120,7 @@ impl SettingsSource {
         }
         new.durability = self.current.durability;
         check(&self.current, &new, me)?;
-        endpoint.move_members(&new.replicas)?;
-        let mut changes = moved(&self.current.replicas, &new.replicas);
-        if let Some(clients) = &self.clients {
-            clients.follow(&new);
-        }
-        endpoint.set_busy_poll(std::time::Duration::from_micros(new.timeouts.busy_poll_us));
+        let mut changes = locate(new.replicas.clone())?;
         changes.extend(other_timeouts(&self.current.timeouts, &new.timeouts));
         if new.batching != self.current.batching {
             let batching = if new.batching == Batching::One { "one" } else { "auto" };
@@ -161,11 +146,6 @@ impl SettingsSource {
         self.current = new;
         Ok(Some((&self.current, changes)))
     }
-}
-
-fn moved(before: &[SocketAddr], now: &[SocketAddr]) -> Vec<String> {
-    let moved = now.iter().enumerate().filter(|(member, now)| before.get(*member) != Some(now));
-    moved.map(|(member, now)| format!("replica {member} is at {now}")).collect()
 }
 
 fn check(old: &ClusterConfig, new: &ClusterConfig, me: ReplicaId) -> Result<(), Refused> {

@@ -14,6 +14,7 @@
 //! **votes** from there on, bit by member, and is alone in its batch.
 
 use super::fields::{MessageError, length, reserved, split};
+use super::place::Place;
 use bytes::BufMut;
 use electrode::types::ReplicaSet;
 use zerocopy::byteorder::little_endian::{U16, U64};
@@ -78,6 +79,11 @@ impl<'a> BatchEntry<'a> {
         let mask = u32::from_le_bytes(self.command.try_into().ok()?);
         // Nobody is no answer.
         (self.client == 0 && self.parts == 0 && mask != 0).then(|| ReplicaSet::from_mask(mask))
+    }
+
+    /// Where a member is from this op on, if it says so.
+    pub fn place(&self) -> Option<Place> {
+        (self.client == 0 && self.parts == 0).then(|| Place::parse(self.command))?
     }
 
     /// Whether the request is complete with this op.

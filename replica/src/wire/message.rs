@@ -14,6 +14,8 @@
 //! | 9 | part of the state | 40 bytes | the part |
 //! | 10 | wish that a member votes, or does not | 16 bytes | zeros: room for the answer |
 //! | 11 | how that stands | 16 bytes | text |
+//! | 12 | wish that a member is at an address, or question for all | 29 bytes | zeros: room for the answer |
+//! | 13 | who votes, and where members are | 22 bytes | [`crate::wire::place::Places`] |
 //!
 //! Anybody can send a datagram, so parsing is strict: every byte is accounted for, reserved bytes are zero,
 //! and whatever does not fit is a [`MessageError`] that says what was wrong. Nothing here allocates.
@@ -25,6 +27,7 @@ use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
 mod copy;
 mod part;
+mod roster;
 #[cfg(test)]
 mod tests;
 mod vote;
@@ -33,6 +36,7 @@ pub use super::fields::MessageError;
 use super::fields::{exact, length, reserved, split};
 pub use copy::{COPY_HEADER_BYTES, CopyPart, GetCopy};
 pub use part::{Have, PART_HEADER_BYTES, Part, WINDOW_PARTS, checksum, window, window_end};
+pub use roster::{ChangePlace, Roster};
 pub use vote::{CHANGE_VOTE_BYTES, ChangeVote, Standing, VoteAnswer};
 
 /// First byte of a client request.
@@ -57,6 +61,10 @@ pub const TAG_COPY: u8 = 9;
 pub const TAG_CHANGE_VOTE: u8 = 10;
 /// First byte of the answer.
 pub const TAG_VOTE_CHANGE: u8 = 11;
+/// First byte of a wish that a member is somewhere.
+pub const TAG_CHANGE_PLACE: u8 = 12;
+/// First byte of a list of members.
+pub const TAG_ROSTER: u8 = 13;
 
 /// Set in the numbers of reads, which are counted apart from writes: the group does not remember them.
 pub const READ: u64 = 1 << 63;
@@ -224,7 +232,8 @@ pub struct ClientReply<'a> {
     /// If nothing was done: the copy that this is said of.
     pub attempt: u16,
     /// Result of the command ([`crate::StateMachine::apply`]) if `Ok`, what it is like if
-    /// `Large`, why if `BadRequest` ([`Self::FULL`]) or `TryAgain` ([`Self::BUSY`], [`Self::ALONE`]), else empty.
+    /// `Large`, why if `BadRequest` ([`Self::FULL`]) or `TryAgain` ([`Self::BUSY`], [`Self::ALONE`]),
+    /// [where members are](crate::wire::place::Places) if `NotLeader`, else empty.
     pub result: &'a [u8],
 }
 
@@ -320,6 +329,10 @@ pub enum Packet<'a> {
     ChangeVote(ChangeVote),
     /// The answer.
     VoteAnswer(VoteAnswer<'a>),
+    /// Operator to leader: where a member is to be.
+    ChangePlace(ChangePlace),
+    /// Member to whoever asked.
+    Roster(Roster<'a>),
     /// Replica to replica; the bytes behind the tag, for [`crate::wire::codec::decode`].
     Peer(&'a [u8]),
     /// Anybody to replica: how are you? As long as the reply may be: who is asked in a stranger's name sends the
@@ -361,6 +374,8 @@ impl<'a> Packet<'a> {
             TAG_COPY => CopyPart::parse(bytes).map(Self::Copy),
             TAG_CHANGE_VOTE => ChangeVote::parse(bytes).map(Self::ChangeVote),
             TAG_VOTE_CHANGE => VoteAnswer::parse(bytes).map(Self::VoteAnswer),
+            TAG_CHANGE_PLACE => ChangePlace::parse(bytes).map(Self::ChangePlace),
+            TAG_ROSTER => Roster::parse(bytes).map(Self::Roster),
             tag => Err(MessageError::UnknownTag(tag)),
         }
     }

@@ -5,3 +5,4 @@ pub mod codec;
 mod fields;
 pub mod message;
 pub mod peer;
+pub mod place;

@@ -25,6 +25,7 @@
 //! | Reach | any, any | likewise, and when it changes, of one that less than usual reaches |
 //! | Vow | any, any | as Host: for how long nobody else gets a vote |
 //! | Voters | any, any | as Host: who votes, and that its sender knows that this can change |
+//! | Places, Place | any, any | each second, once a member came or moved by the log: how much is known of that, and the rest |
 //!
 //! The sender's index and incarnation travel in the fast path's header and are not repeated here.
 
@@ -262,6 +263,13 @@ pub enum PeerMessage {
         /// Who votes by that log.
         who: Electorate,
     },
+    /// "So much I know of where members are" (M7).
+    Places {
+        /// [`Places::sum`](super::place::Places::sum).
+        sum: u64,
+    },
+    /// The answer of one who knows otherwise, for each.
+    Place(super::place::Place),
 }
 
 /// What a replica held when it left its last normal view.

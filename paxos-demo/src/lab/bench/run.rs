@@ -80,7 +80,7 @@ pub fn measure(spec: &RunSpec, stop: &Stop, progress: &mut Progress) -> Result<M
     let mut cluster = Cluster::start(cluster_spec, stop)?;
 
     let Setting { clients, payload_bytes, rate_rps, reads, apart, .. } = spec.setting;
-    let load = Load { clients, payload_bytes, rate: rate_rps.map(f64::from), reads, apart };
+    let load = Load { clients, payload_bytes, rate: rate_rps.map(f64::from), reads, apart, together: 1 };
     let length = Duration::from_secs_f64(spec.seconds);
     let ((before, after), mut outcomes) =
         under_load(std::slice::from_mut(&mut cluster), load, stop, progress, |watch| {

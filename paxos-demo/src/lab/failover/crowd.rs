@@ -27,6 +27,7 @@ impl Crowd {
             rate: Some(f64::from(rate)),
             reads: None,
             apart: false,
+            together: 1,
         };
         let control = Arc::new(Control::default());
         control.enter(Phase::Measure);

@@ -219,8 +219,14 @@ fn load(
     stop: &Stop,
     progress: &mut Progress,
 ) -> Result<(Duration, Vec<Outcome>), BenchError> {
-    let load =
-        Load { clients: spec.clients, payload_bytes: PAYLOAD_BYTES, rate: None, reads: None, apart: false };
+    let load = Load {
+        clients: spec.clients,
+        payload_bytes: PAYLOAD_BYTES,
+        rate: None,
+        reads: None,
+        apart: false,
+        together: 1,
+    };
     let length = Duration::from_secs_f64(spec.seconds);
     let cpu = || {
         MachineCpu::now()

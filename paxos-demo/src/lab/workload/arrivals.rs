@@ -22,6 +22,7 @@ pub fn be_punctual() -> io::Result<()> {
 pub struct Arrivals {
     start: Instant,
     interval_ns: f64,
+    together: u64,
     /// Requests that have arrived.
     count: u64,
     /// Of those, the ones that a session took; the others wait.
@@ -33,7 +34,19 @@ pub struct Arrivals {
 impl Arrivals {
     /// `rate` requests a second from `start` on, for `sessions` of which all are idle.
     pub fn new(start: Instant, rate: f64, sessions: usize) -> Self {
-        Self { start, interval_ns: 1e9 / rate, count: 0, taken: 0, idle: (0..sessions).rev().collect() }
+        Self {
+            start,
+            interval_ns: 1e9 / rate,
+            together: 1,
+            count: 0,
+            taken: 0,
+            idle: (0..sessions).rev().collect(),
+        }
+    }
+
+    /// The same, of which so many arrive at a time.
+    pub fn together(self, requests: usize) -> Self {
+        Self { together: requests.max(1) as u64, ..self }
     }
 
     /// When the next request arrives.
@@ -42,7 +55,8 @@ impl Arrivals {
     }
 
     fn at(&self, number: u64) -> Instant {
-        self.start + Duration::from_nanos((number as f64 * self.interval_ns) as u64)
+        let first = number - number % self.together;
+        self.start + Duration::from_nanos((first as f64 * self.interval_ns) as u64)
     }
 
     /// Time passed: what was to arrive has.
@@ -82,6 +96,15 @@ mod tests {
         assert!(slack_ns() > 1);
         be_punctual().unwrap();
         assert_eq!(slack_ns(), 1);
+    }
+
+    #[test]
+    fn those_that_arrive_together_keep_the_rate() {
+        let start = Instant::now();
+        let mut arrivals = Arrivals::new(start, 10_000.0, 0).together(3);
+        arrivals.advance(start + Duration::from_micros(599));
+        let times: Vec<_> = arrivals.waiting().map(|at| (at - start).as_micros()).collect();
+        assert_eq!(times, [0, 0, 0, 300, 300, 300]);
     }
 
     #[test]

@@ -75,6 +75,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 }
                 said
             }
+            Err(_) if name == "exec" => {
+                (self.transaction, self.watched) = Default::default();
+                Err(Refusal::Plain(
+                    "EXECABORT Transaction discarded because of: wrong number of arguments for 'exec' command",
+                ))
+            }
             Err(refusal) => {
                 self.transaction.iter_mut().for_each(Transaction::spoil);
                 Err(refusal)

@@ -59,6 +59,7 @@ pub fn names() {
         rate,
         reads: None,
         apart: false,
+        together: 1,
     };
     implements!(Load: Send + Sync + Copy + Debug);
 

@@ -87,12 +87,16 @@ impl<C> Session<C> {
             }
             ReplyStatus::NotLeader => {
                 self.turn_down(reply.attempt, "no replica leads");
+                group.learn(reply.result);
                 let leader = reply.leader.index();
-                if reply.view > self.led {
+                let is_news = reply.view > self.led;
+                if is_news {
                     // This is news, and no circle.
                     (self.led, self.redirects) = (reply.view, 0);
                 }
-                if leader < group.members().len() && (leader != self.asked || leader != self.target) {
+                if leader < group.members().len()
+                    && (is_news || leader != self.asked || leader != self.target)
+                {
                     self.turn_to(leader);
                     self.redirects += 1;
                     // At once, but a group that sends us in circles is asked at the pace of the timer.

@@ -1,7 +1,7 @@
 //! What a client knows of the group, and the datagrams that it speaks.
 
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
 use electrode::abi::{HEADER_BYTES, Header};
@@ -14,7 +14,8 @@ use super::addresses::Addresses;
 use crate::core::large;
 use crate::node::config::ClusterConfig;
 use crate::node::key_file::{KeyFile, KeyFileError};
-use crate::wire::message::{self, ChangeVote, ClientReply, ClientRequest, GetCopy, Have, Packet};
+use crate::wire::message::{self, ClientReply, ClientRequest, GetCopy, Have, Packet};
+use crate::wire::place::Places;
 
 /// A payload that any network holds: IPv6 has packets of 1280 bytes everywhere, IPv4 nearly so.
 pub(crate) const SHORT_BYTES: usize = 1280 - 40 - 8 - HEADER_BYTES;
@@ -24,6 +25,8 @@ pub(crate) const SHORT_BYTES: usize = 1280 - 40 - 8 - HEADER_BYTES;
 pub struct Group {
     origin: Origin,
     members: Addresses,
+    /// What they follow from: the configuration, and the log.
+    sources: Arc<Mutex<(Vec<SocketAddr>, Places)>>,
     payload_bytes_max: usize,
     command_bytes_max: usize,
     retry: Duration,
@@ -55,6 +58,7 @@ impl Group {
                 incarnation: 0,
             },
             members: Addresses::new(config.replicas.clone()),
+            sources: Arc::new(Mutex::new((config.replicas.clone(), Places::default()))),
             payload_bytes_max: config.payload_bytes_max as usize,
             command_bytes_max: large::command_bytes_max(
                 message::part_bytes_max(config.payload_bytes_max as usize),
@@ -128,8 +132,19 @@ impl Group {
     }
 
     /// Members that have moved are asked at their new addresses, by all clones of this group.
-    pub(crate) fn follow(&self, config: &ClusterConfig) {
-        self.members.change(&config.replicas);
+    pub(crate) fn follow(&self, listed: &[SocketAddr], places: &Places) {
+        let (file, log) = &mut *self.sources.lock().unwrap_or_else(PoisonError::into_inner);
+        listed.clone_into(file);
+        log.learn(places.iter());
+        self.members.change(&log.locate(file));
+    }
+
+    /// The same for what a member says of where the log has put them.
+    pub(crate) fn learn(&self, said: &[u8]) {
+        let (file, log) = &mut *self.sources.lock().unwrap_or_else(PoisonError::into_inner);
+        if Places::parse(said).is_some_and(|places| log.learn(places.iter())) {
+            self.members.change(&log.locate(file));
+        }
     }
 
     /// When a request is given up.
@@ -221,11 +236,6 @@ impl Group {
     pub(super) fn set_attempt(&self, datagram: &mut [u8], attempt: u16) {
         ClientRequest::set_attempt(&mut datagram[HEADER_BYTES..], attempt);
         self.seal(datagram);
-    }
-
-    /// Writes the datagram that wishes a change of who votes into `out`.
-    pub fn encode_change_vote(&self, question: &ChangeVote, out: &mut Vec<u8>) {
-        self.encode(out, |out| question.encode(out));
     }
 
     /// Writes a status request's datagram into `out`: as long as a datagram may be, for so may the reply.

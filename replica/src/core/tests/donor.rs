@@ -158,15 +158,26 @@ fn a_busy_leader_gives_little_at_a_time() {
 
     commit(&mut replica, 2);
     replica.on_peer_message(MS, id(1), life(1), question(32 << 10));
-    assert_eq!(given(&mut replica), 8 << 10);
-    replica.on_tick(MS + 50_000);
-    assert_eq!(given(&mut replica), 0);
-    commit(&mut replica, 3);
-    assert_eq!(replica.next_deadline(), Some(MS + 100_000));
-    replica.on_tick(MS + 100_000);
-    assert_eq!(given(&mut replica), 8 << 10);
+    let portion = given(&mut replica);
+    assert!((4000..6000).contains(&portion), "{portion}");
+    replica.on_tick(MS + 150_000);
+    assert_eq!((given(&mut replica), replica.next_deadline()), (0, Some(MS + 200_000)));
     replica.on_tick(MS + 200_000);
-    assert_eq!(given(&mut replica), 16 << 10, "nobody has asked for anything else since");
+    assert_eq!(given(&mut replica), portion, "a gap between two requests is no idleness");
+    replica.on_tick(4 * MS);
+    assert_eq!(given(&mut replica), (32 << 10) - 2 * portion, "nobody has asked for anything else since");
+
+    let before = replica.log().payload_bytes();
+    (3..100).for_each(|at| commit(&mut replica, at));
+    replica.on_peer_message(5 * MS, id(1), life(1), question(64 << 10));
+    let (more, grown) = (given(&mut replica), replica.log().payload_bytes() - before);
+    assert!(more > portion && more >= 3 * grown, "{more} bytes stay ahead of a log that grew by {grown}");
+
+    replica.leave_pace_to_device(true);
+    commit(&mut replica, 100);
+    replica.on_peer_message(6 * MS, id(1), life(1), question(96 << 10));
+    assert_eq!(given(&mut replica), 32 << 10);
+    assert_eq!(replica.transfer_bytes_per_s().map(u64::from), Some(portion as u64 * 5000));
 }
 
 /// Two that lost their memory at once get it one after the other: each snapshot takes memory.

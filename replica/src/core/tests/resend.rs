@@ -157,3 +157,18 @@ fn who_misses_much_gets_a_little_at_a_time_and_all_of_it_soon() {
     assert_eq!((replica.status().last_op, questions), (op(OPS), 4));
     assert!(now <= 4 * MS, "{now} ns");
 }
+
+#[test]
+fn who_is_far_behind_gets_two_ops_for_each_that_commits_meanwhile() {
+    let mut leader = with_prepared(3, 1000, |config| config.repair_ops = 30);
+    let need = |leader: &mut Replica, now, commit, have| {
+        leader.on_quorum(now, op(commit));
+        from(leader, now, 2, PeerMessage::NeedPrepares { view: View(0), have: op(have), upto: op(1000) });
+        resends(&drain(leader)).len()
+    };
+    assert_eq!(need(&mut leader, 0, 900, 0), 30);
+    assert_eq!(need(&mut leader, MS, 905, 30), 10);
+    assert_eq!([MS + 100_000, MS + 200_000].map(|now| tick(&mut leader, now).len()), [0, 3]);
+    assert_eq!(tick(&mut leader, 4 * MS).len(), 17, "nothing commits any more");
+    assert_eq!(need(&mut leader, 6 * MS, 906, 800), 30, "a near one may be needed any moment");
+}

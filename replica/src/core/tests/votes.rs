@@ -250,3 +250,55 @@ fn voters_come_and_go_with_the_log() {
     replica.log.truncate_prefix(op(2));
     assert_eq!(replica.electorate().voters(), voters(&[0, 1]));
 }
+
+/// M7.
+#[test]
+fn a_newcomer_is_looked_for_once_its_op_is_committed() {
+    let mut replica = changeable_leader();
+    let place = |replica: &mut Replica, member| replica.change_place(0, id(member), None, address(9), false);
+    assert_eq!(place(&mut replica, 5), VoteChange::Refused(Obstacle::NotNext { member: id(5), next: 4 }));
+    assert_eq!([(); 2].map(|()| place(&mut replica, 4)), [const { VoteChange::UnderWay(Waits::Commit) }; 2]);
+    assert_eq!(prepares(&drain(&mut replica)), [(2, 2)], "one op, however often it is asked for");
+    assert!(replica.places().is_empty());
+    replica.on_quorum(0, op(2));
+    assert!(matches!(drain(&mut replica)[..], [Action::SavePast(_), Action::FollowPlaces]));
+    assert_eq!(place(&mut replica, 4), VoteChange::Done);
+
+    let bytes = replica.service().snapshot(op(2)).encode();
+    let (restored, _) = crate::core::service::Service::<Store>::restore(&bytes, 8).unwrap();
+    assert_eq!(restored.places().get(id(4)).map(|place| place.address), Some(address(9)));
+}
+
+#[test]
+fn nobody_is_moved_away_from_under_its_feet() {
+    let mut replica = changeable_leader();
+    let mut moves = |now, member| replica.change_place(now, id(member), Some(address(1)), address(9), false);
+    assert_eq!(
+        [0, 1].map(|member| moves(0, member)),
+        [0, 1].map(|member| VoteChange::UnderWay(Waits::Stop(id(member))))
+    );
+    // Nobody was heard since.
+    assert_eq!(moves(1000 * MS, 0), VoteChange::Refused(Obstacle::Needed(id(0))));
+    assert_eq!(moves(1000 * MS, 1), VoteChange::UnderWay(Waits::Commit));
+}
+
+#[test]
+fn who_asks_during_the_first_change_waits_for_no_timer() {
+    use crate::client::session::{Group, Session, Step};
+    let (group, now) =
+        (Group::new(&crate::Group::new(1, (1..=3).map(address).collect())), std::time::Instant::now());
+    let mut session: Session<Store> = Session::with_id(7, 0);
+    session.begin_as(&group, crate::Verb::Write, &set("v"), now);
+
+    let mut replica = leader();
+    replica.change_vote(0, id(NEWCOMER), true, false);
+    ask(&mut replica, 0, 7, 1, &set("v"));
+    replica.on_frozen(0, 0);
+    drain(&mut replica);
+    from(&mut replica, 0, 1, vote(0));
+    let step = drain(&mut replica).iter().find_map(|action| match action {
+        Action::Reply { bytes, .. } => Some(session.on_packet(&group, &Packet::parse(bytes).unwrap(), now)),
+        _ => None,
+    });
+    assert!(matches!(step, Some(Step::Send)), "{step:?}");
+}

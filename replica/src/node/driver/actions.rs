@@ -95,6 +95,7 @@ impl<M: StateMachine> Driver<M> {
                     // L12: from now on this replica acknowledges, and owes that to its leader.
                     self.replica.on_leader_heard(self.endpoint.now_ns());
                 }
+                Action::FollowPlaces => self.follow_places(),
                 Action::Freeze => {
                     self.inbox.ways.doubt(self.peers);
                     self.freeze()?;

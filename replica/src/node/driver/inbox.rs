@@ -10,15 +10,19 @@ use super::super::hatch::Inside;
 use super::super::reception::{HERE, Reception};
 use super::events::Events;
 use super::narrow::Ways;
+use super::votes::Wish;
 use crate::core::{About, Action, Replica};
 use crate::machine::StateMachine;
 use crate::wire::codec;
-use crate::wire::message::{ChangeVote, Packet};
+use crate::wire::message::Packet;
+use crate::wire::peer::PeerMessage;
 
 /// Status requests answered between two polls; more are dropped, for anybody can ask.
 const STATUS_MAX: usize = 4;
 /// Warnings of one kind are printed once in so many nanoseconds.
 const WARN_EVERY_NS: u64 = 1_000_000_000;
+const MOVED_AWAY: &str = "members have come or moved that this replica does not know. It learns of them from any that it does know; if \
+                          none of those runs, give it the cluster.toml that `paxos-demo member save` writes on another host";
 
 /// Sees what the endpoint hands to the replica and what the replica wants done, for checkers.
 pub trait Observer: Send {
@@ -42,8 +46,8 @@ pub(super) struct Asked {
 pub(super) struct Inbox {
     /// Status requests to answer.
     pub asked: VecDeque<Asked>,
-    /// Wishes that somebody votes, or does not, and whose they are.
-    pub wishes: VecDeque<(SocketAddr, ChangeVote)>,
+    /// What operators ask for, and whose they are.
+    pub wishes: VecDeque<(SocketAddr, Wish)>,
     /// To the other members.
     pub ways: Ways,
     warned_at: u64,
@@ -123,28 +127,35 @@ impl Inbox {
                 Ok(Packet::Part(part)) => replica.on_part(now, from, part),
                 Ok(Packet::Have(have)) => replica.on_have(now, from, have),
                 Ok(Packet::GetCopy(question)) => replica.on_get_copy(now, from, question),
-                Ok(Packet::Peer(bytes)) => {
-                    if let (Some(sender), Ok(message)) = (sender, codec::decode(bytes)) {
-                        if fresh {
-                            replica.on_member_heard(now, sender, incarnation);
-                            replica.on_peer_message(now, sender, incarnation, message);
-                        } else {
-                            replica.on_old_message(now, sender, incarnation, message);
-                        }
+                Ok(Packet::Peer(bytes)) => match (sender, codec::decode(bytes)) {
+                    (Some(sender), Ok(message)) if fresh => {
+                        replica.on_member_heard(now, sender, incarnation);
+                        replica.on_peer_message(now, sender, incarnation, message);
                     }
-                }
+                    (Some(sender), Ok(message)) => replica.on_old_message(now, sender, incarnation, message),
+                    (None, Ok(PeerMessage::Places { sum }))
+                        if sum > replica.places().sum() && !replica.has_quorum() =>
+                    {
+                        self.events.warn(About::default(), MOVED_AWAY);
+                    }
+                    _ => {}
+                },
                 Ok(Packet::StatusRequest { nonce, bytes }) if self.asked.len() < STATUS_MAX => {
                     self.asked.push_back(Asked { by: from, nonce, bytes_max: bytes });
                 }
                 Ok(Packet::ChangeVote(wish)) if self.wishes.len() < STATUS_MAX => {
-                    self.wishes.push_back((from, wish));
+                    self.wishes.push_back((from, Wish::Vote(wish)));
+                }
+                Ok(Packet::ChangePlace(wish)) if self.wishes.len() < STATUS_MAX => {
+                    self.wishes.push_back((from, Wish::Place(wish)));
                 }
                 Ok(Packet::StatusReply { nonce, .. }) => {
                     sender.into_iter().for_each(|sender| self.ways.hear(sender, nonce));
                 }
-                Ok(Packet::StatusRequest { .. } | Packet::ChangeVote(_)) => {}
+                Ok(Packet::StatusRequest { .. } | Packet::ChangeVote(_) | Packet::ChangePlace(_)) => {}
                 // Replies are for clients; what is malformed was counted by nobody's wish.
-                Ok(Packet::Reply(_) | Packet::Copy(_) | Packet::VoteAnswer(_)) | Err(_) => {}
+                Ok(Packet::Reply(_) | Packet::Copy(_) | Packet::VoteAnswer(_) | Packet::Roster(_))
+                | Err(_) => {}
             },
             Event::Misconfigured { from, config_hash, keys_differ }
                 if now.saturating_sub(self.warned_at) >= WARN_EVERY_NS =>

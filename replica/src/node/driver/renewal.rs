@@ -20,7 +20,7 @@ impl<M: StateMachine> Driver<M> {
         if let Err(error) = settings.begin() {
             self.warn(&format!("the hosts that cluster.toml names are not followed: {error}"));
         }
-        self.settings = Some(settings);
+        self.settings = Some(Box::new(settings));
     }
 
     /// A file that is refused is no reason to stop: the group goes on with what it has.
@@ -31,23 +31,26 @@ impl<M: StateMachine> Driver<M> {
             Some(Err(warning)) => self.inbox.events.warn_anew(About::default(), &warning, 0),
             None => {}
         }
-        let (Some(settings), me) = (&mut self.settings, self.replica.config().me) else { return };
+        if let Some(mut settings) = self.settings.take() {
+            self.renew_settings(&mut settings);
+            self.settings = Some(settings);
+        }
+    }
+
+    fn renew_settings(&mut self, settings: &mut SettingsSource) {
+        let me = self.replica.config().me;
         if !settings.is_asked() {
-            match settings.follow_hosts(me, &mut self.endpoint) {
+            match settings.follow_hosts(me, &mut |listed| self.locate(listed)) {
                 Ok(moved) if moved.is_empty() => {}
                 Ok(moved) => self.inbox.events.say(About::default(), &moved.join(", ")),
                 Err(refused) => self.inbox.events.warn(About::default(), &refused.to_string()),
             }
             return;
         }
-        match settings.renew(me, &mut self.endpoint) {
+        match settings.renew(me, &mut |listed| self.locate(listed)) {
             Ok(None) => {}
             Ok(Some((group, changes))) => {
-                for _ in self.replica.config().everybody()..group.replicas.len() {
-                    self.replica.add_member(self.endpoint.now_ns());
-                }
-                let before = std::mem::replace(&mut self.peers, self.replica.config().others());
-                self.inbox.ways.doubt(self.peers.difference(before));
+                self.endpoint.set_busy_poll(Duration::from_micros(group.timeouts.busy_poll_us));
                 self.replica.set_pace(|config| pace(config, group));
                 if let Some(inside) = &self.inbox.inside {
                     inside.look_for(Duration::from_micros(group.timeouts.busy_poll_us));

@@ -1,4 +1,4 @@
-//! An operator changes who votes. Whoever reaches a replica may use the group; this is for the hosts of members alone.
+//! An operator changes who votes, and where members are. Whoever reaches a replica may use the group; this is for the hosts of members alone.
 
 use std::net::SocketAddr;
 
@@ -7,24 +7,69 @@ use electrode::types::ReplicaId;
 use super::{Driver, DriverError};
 use crate::core::VoteChange;
 use crate::machine::StateMachine;
-use crate::wire::message::{ChangeVote, Standing, VoteAnswer};
+use crate::wire::message::{ChangePlace, ChangeVote, Roster, Standing, VoteAnswer};
 
-const ELSEWHERE: &str = "votes are changed from the host of a replica. (Under `paxos-demo cluster` that is the `netns` that the ready file \
+const ELSEWHERE: &str = "members are changed from the host of a replica. (Under `paxos-demo cluster` that is the `netns` that the ready file \
                          names for a replica: give it as --netns)";
+
+/// What an operator asks for.
+pub(super) enum Wish {
+    Vote(ChangeVote),
+    Place(ChangePlace),
+}
+
+/// Why a member cannot be at an address.
+fn check_place(members: &[SocketAddr], member: ReplicaId, to: SocketAddr) -> Result<(), String> {
+    electrode::config::reachable(&to)?;
+    if let Some(other) =
+        members.iter().position(|other| *other == to).filter(|other| *other != member.index())
+    {
+        return Err(format!("{to} is the address of replica {other}"));
+    }
+    let kind = |address: SocketAddr| (address.is_ipv4(), address.ip().is_loopback());
+    match kind(to) == kind(members[0]) {
+        true => Ok(()),
+        false => Err(format!("{to} cannot talk to {}: give an address of the same kind", members[0])),
+    }
+}
 
 impl<M: StateMachine> Driver<M> {
     /// Makes the next step of what was wished, and says how it stands.
     pub(super) fn grant_wishes(&mut self) -> Result<(), DriverError> {
         while let Some((by, wish)) = self.inbox.wishes.pop_front() {
-            let ChangeVote { nonce, member, votes, only_tries } = wish;
-            let change = self.is_beside_a_member(by).then(|| self.change_vote(member, votes, only_tries));
+            let may = self.is_beside_a_member(by).then_some(()).ok_or_else(|| ELSEWHERE.to_owned());
+            let (nonce, change) = match wish {
+                Wish::Place(ChangePlace { nonce, to: None, .. }) => {
+                    self.tell_roster(by, nonce)?;
+                    continue;
+                }
+                // What it knows of the members may be old.
+                _ if !self.replica.is_leading() => continue,
+                Wish::Place(ChangePlace { nonce, member, to: Some(to), only_tries }) => {
+                    // Who asked on the host that the member has left hears that it is done.
+                    let is_done = self.replica.places().get(member).is_some_and(|place| place.address == to)
+                        && self.endpoint.members().get(member.index()) == Some(&to);
+                    let may = may.and_then(|()| check_place(self.endpoint.members(), member, to));
+                    (
+                        nonce,
+                        if is_done {
+                            Ok(VoteChange::Done)
+                        } else {
+                            may.map(|()| self.change_place(member, to, only_tries))
+                        },
+                    )
+                }
+                Wish::Vote(ChangeVote { nonce, member, votes, only_tries }) => {
+                    (nonce, may.map(|()| self.change_vote(member, votes, only_tries)))
+                }
+            };
             let (standing, text) = match change {
-                None => (Standing::Refused, ELSEWHERE.into()),
-                Some(VoteChange::Done) => (Standing::Done, String::new()),
-                Some(VoteChange::Possible) => (Standing::Possible, String::new()),
-                Some(VoteChange::UnderWay(waits)) => (Standing::UnderWay, waits.to_string()),
-                Some(VoteChange::NotLeader) => (Standing::NotLeader, String::new()),
-                Some(VoteChange::Refused(obstacle)) => (Standing::Refused, obstacle.to_string()),
+                Err(reason) => (Standing::Refused, reason),
+                Ok(VoteChange::Done) => (Standing::Done, String::new()),
+                Ok(VoteChange::Possible) => (Standing::Possible, String::new()),
+                Ok(VoteChange::UnderWay(waits)) => (Standing::UnderWay, waits.to_string()),
+                Ok(VoteChange::NotLeader) => (Standing::NotLeader, String::new()),
+                Ok(VoteChange::Refused(obstacle)) => (Standing::Refused, obstacle.to_string()),
             };
             let mut answer = Vec::new();
             VoteAnswer { nonce, standing, text: &text }.encode(&mut answer);
@@ -37,6 +82,14 @@ impl<M: StateMachine> Driver<M> {
     pub fn change_vote(&mut self, member: ReplicaId, votes: bool, only_tries: bool) -> VoteChange {
         self.count_acks();
         self.replica.change_vote(self.endpoint.now_ns(), member, votes, only_tries)
+    }
+
+    fn tell_roster(&mut self, to: SocketAddr, nonce: u64) -> Result<(), DriverError> {
+        let (replica, mut answer) = (&self.replica, Vec::new());
+        let (from, applied, voters) =
+            (replica.config().me, replica.applied().0, replica.electorate().voters());
+        Roster { nonce, from, applied, voters, places: &replica.places().for_clients() }.encode(&mut answer);
+        Ok(self.endpoint.send_message(to, &answer)?)
     }
 
     fn is_beside_a_member(&self, by: SocketAddr) -> bool {

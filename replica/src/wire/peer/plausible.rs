@@ -53,7 +53,9 @@ impl PeerMessage {
             | Self::Host { .. }
             | Self::Reach { .. }
             | Self::Vow { .. }
+            | Self::Places { .. }
             | Self::Founding { .. } => true,
+            Self::Place(place) => ops(&place.since) && place.member.index() < electrode::abi::MEMBERS_MAX,
             Self::Voters { who, .. } => ops(&who.since),
             Self::Met { in_view, held, .. } => views(in_view) && ops(held),
             Self::Suspect { view }

@@ -26,6 +26,7 @@ impl PeerMessage {
             | Self::Host { .. }
             | Self::Reach { .. }
             | Self::Vow { .. }
+            | Self::Places { .. }
             | Self::Founding { asks: true, .. } => true,
             // Without bytes it says "wait".
             Self::SnapshotChunk { total_bytes, .. } => *total_bytes == 0,
@@ -42,6 +43,7 @@ impl PeerMessage {
             | Self::Met { .. }
             | Self::Remembers { .. }
             | Self::Voters { .. }
+            | Self::Place(_)
             | Self::Founding { asks: false, .. } => false,
         }
     }

@@ -1,0 +1,79 @@
+//! Addresses are written into a cluster.toml, and all else stays as its author has it.
+
+use std::io::{self, Write};
+use std::net::SocketAddr;
+use std::os::unix::fs::{MetadataExt, fchown};
+use std::path::Path;
+
+use electrode_replica::node::config::ClusterConfig;
+use toml_edit::{DocumentMut, Table, Value, value};
+
+/// The file that `config` was read from gets these addresses, whole or not at all.
+pub(super) fn save(path: &Path, config: &ClusterConfig, addresses: &[SocketAddr]) -> io::Result<()> {
+    let path = path.canonicalize()?;
+    let text = with_addresses(&std::fs::read_to_string(&path)?, config, addresses)?;
+    let mut new = tempfile::NamedTempFile::new_in(path.parent().expect("a file is in a directory"))?;
+    let old = path.metadata()?;
+    new.write_all(text.as_bytes())?;
+    fchown(new.as_file(), Some(old.uid()), Some(old.gid()))?;
+    new.as_file().set_permissions(old.permissions())?;
+    new.as_file().sync_all()?;
+    Ok(new.persist(path).map(drop)?)
+}
+
+fn with_addresses(text: &str, config: &ClusterConfig, addresses: &[SocketAddr]) -> io::Result<String> {
+    let changed = || io::Error::other("somebody else has changed it");
+    let mut file: DocumentMut = text.parse().map_err(io::Error::other)?;
+    let replicas = file.remove("replicas").and_then(|list| list.into_array_of_tables().ok());
+    let mut replicas = replicas.ok_or_else(changed)?;
+    for (index, address) in addresses.iter().enumerate() {
+        let written = Value::from(address.to_string());
+        if index >= config.replicas.len() {
+            replicas.push(Table::from_iter([
+                ("index", (index as i64).into()),
+                ("address", written),
+                ("votes", false.into()),
+            ]));
+        } else if config.replicas[index] != *address {
+            let is_its = |entry: &&mut Table| {
+                entry.get("index").and_then(|item| item.as_integer()) == Some(index as i64)
+            };
+            let entry = replicas.iter_mut().find(is_its).ok_or_else(changed)?;
+            let place = entry["address"].as_value_mut().ok_or_else(changed)?;
+            let comment = std::mem::replace(place, written).decor().clone();
+            *place.decor_mut() = comment;
+            if index < config.voters() {
+                entry.entry("first_address").or_insert(value(config.identity(index)));
+            }
+        }
+    }
+    file.insert("replicas", replicas.into());
+    let text = file.to_string();
+    let is_same_group =
+        ClusterConfig::parse(&text).map_err(io::Error::other)?.config_hash() == config.config_hash();
+    is_same_group.then_some(text).ok_or_else(changed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn moved(text: &str) -> String {
+        let addresses = [9, 2].map(|host| ([10, 0, 0, host], 7100).into());
+        let text = with_addresses(text, &ClusterConfig::parse(text).unwrap(), &addresses).unwrap();
+        assert_eq!(ClusterConfig::parse(&text).unwrap().replicas, addresses);
+        text
+    }
+
+    #[test]
+    fn all_else_stays_as_it_is() {
+        let front = "# Ours.\ngroup = 7\n\n# Upstairs.\n[[replicas]]\nindex = 0\naddress = ";
+        let end = "\n[timeouts]\nbusy_poll_us = 0\n";
+        let newcomer = "\n[[replicas]]\nindex = 1\naddress = \"10.0.0.2:7100\"\nvotes = false\n";
+        assert_eq!(
+            moved(&format!("{front}'db0:7100' # rack 4\n{end}")),
+            format!("{front}\"10.0.0.9:7100\" # rack 4\nfirst_address = \"db0:7100\"\n{newcomer}{end}")
+        );
+        moved("\u{feff}replicas = [{ index = 0, address = '10.0.0.1:7100' }]\r\ngroup = 7");
+    }
+}

@@ -1,0 +1,248 @@
+//! Members come, go and move while the group serves: for an operator, or a program that looks after a group.
+
+use std::io;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::time::{Duration, Instant};
+
+use electrode::abi::MEMBERS_MAX;
+use electrode::types::{ReplicaId, ReplicaSet};
+
+use super::is_passing;
+use super::session::{Group, random_id};
+use crate::node::config::ClusterConfig;
+use crate::wire::message::{ChangePlace, ChangeVote, Packet, Standing};
+
+/// Between two questions: the leader makes a step with each.
+const STEP: Duration = Duration::from_millis(10);
+/// After which it is said that nobody answers.
+const PATIENCE: Duration = Duration::from_secs(2);
+/// How long a list waits for the rest, once one member has answered.
+const STRAGGLERS: Duration = Duration::from_millis(200);
+
+/// Why members were not changed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum MembershipError {
+    /// The leader will not do it.
+    #[error("{0}")]
+    Refused(String),
+    /// The time was over. It may still happen.
+    #[error("not done in time: {0}. It may still be done; ask again to know")]
+    TimedOut(String),
+    /// Nobody who could do it answered.
+    #[error(
+        "no replica that leads answered: `client status` shows who does. Releases before this one cannot change members"
+    )]
+    NoLeader,
+    /// The socket.
+    #[error("socket: {0}")]
+    Io(#[from] io::Error),
+}
+
+/// One of [`Membership::list`].
+#[derive(Copy, Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Member {
+    /// Where it is.
+    pub address: SocketAddr,
+    /// Whether it has a vote.
+    pub votes: bool,
+    /// Whether it answered.
+    pub answers: bool,
+}
+
+/// What came of a change.
+#[derive(Copy, Clone, Debug, PartialEq, Eq)]
+pub enum Change {
+    /// It is so, and a quorum holds that.
+    Done,
+    /// A [dry run](Membership::dry_run): it could be done now.
+    Possible,
+}
+
+/// Changes the members of a group, from the host of one of them. Each call blocks until it is done, and to repeat it does no harm.
+///
+/// ```no_run
+/// # use electrode_replica::{Group, Membership};
+/// let mut members = Membership::connect(&Group::load("cluster.toml")?)?.progress(|waits| eprintln!("{waits}"));
+/// members.move_to(3, "10.0.0.4:7100".parse()?)?; // The next index: a newcomer. Start it there.
+/// members.replace(1, 3)?;
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+pub struct Membership {
+    socket: UdpSocket,
+    group: Group,
+    timeout: Duration,
+    only_tries: bool,
+    tell: Box<dyn FnMut(&str) + Send>,
+}
+
+impl std::fmt::Debug for Membership {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Membership").field(&self.group.members()).finish()
+    }
+}
+
+impl Membership {
+    /// How long a change may take by default: whoever gets a vote fetches the state first.
+    pub const TIMEOUT: Duration = Duration::from_secs(600);
+
+    /// Opens a socket. The configuration may be an old one, as long as one member is where it says.
+    pub fn connect(config: &ClusterConfig) -> io::Result<Self> {
+        let socket = match config.is_ipv6() {
+            true => UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)),
+            false => UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)),
+        }?;
+        let group = Group::with_key_of(config).map_err(io::Error::other)?;
+        Ok(Self { socket, group, timeout: Self::TIMEOUT, only_tries: false, tell: Box::new(|_| ()) })
+    }
+
+    /// Gives up on a change after so long.
+    #[must_use]
+    pub fn timeout(self, timeout: Duration) -> Self {
+        Self { timeout, ..self }
+    }
+
+    /// Only says whether a change could be made.
+    #[must_use]
+    pub fn dry_run(self, only_tries: bool) -> Self {
+        Self { only_tries, ..self }
+    }
+
+    /// Has `tell` called with what a change waits for.
+    #[must_use]
+    pub fn progress(self, tell: impl FnMut(&str) + Send + 'static) -> Self {
+        Self { tell: Box::new(tell), ..self }
+    }
+
+    /// The group, as far as it is known by now.
+    pub fn group(&self) -> &Group {
+        &self.group
+    }
+
+    /// All members by index, as those say who answer; as the configuration says if nobody does.
+    pub fn list(&mut self) -> io::Result<Vec<Member>> {
+        let nonce = random_id();
+        let (mut heard, mut best) = (Vec::new(), (0, ReplicaSet::all(self.group.voters())));
+        let mut deadline = Instant::now() + PATIENCE;
+        while Instant::now() < deadline && heard.len() < self.group.members().len() {
+            self.round(&[&roll_call(nonce)], |packet| {
+                if let Packet::Roster(roster) = packet
+                    && roster.nonce == nonce
+                    && !heard.contains(&roster.from)
+                {
+                    self.group.learn(roster.places);
+                    heard.push(roster.from);
+                    best = if roster.applied >= best.0 { (roster.applied, roster.voters) } else { best };
+                    deadline = Instant::now() + STRAGGLERS;
+                }
+            })?;
+        }
+        let members = (0..).map(ReplicaId).zip(self.group.members());
+        Ok(members
+            .map(|(id, &address)| Member {
+                address,
+                votes: best.1.contains(id),
+                answers: heard.contains(&id),
+            })
+            .collect())
+    }
+
+    /// Gives a member a vote, once it has what the others have.
+    pub fn add(&mut self, member: usize) -> Result<Change, MembershipError> {
+        self.change_vote(member, true)
+    }
+
+    /// Takes a member's vote. It follows until it is stopped.
+    pub fn remove(&mut self, member: usize) -> Result<Change, MembershipError> {
+        self.change_vote(member, false)
+    }
+
+    /// Gives `new` a vote, then takes that of `old`, which may be gone for good.
+    pub fn replace(&mut self, old: usize, new: usize) -> Result<Change, MembershipError> {
+        if old == new {
+            return Err(MembershipError::Refused(format!("replica {old} cannot take its own place")));
+        }
+        match self.add(new)? {
+            Change::Done => self.remove(old),
+            Change::Possible => Ok(Change::Possible),
+        }
+    }
+
+    /// Has all members look for one at another address, once it has stopped where it is. The next index is a newcomer without a vote.
+    pub fn move_to(&mut self, member: usize, address: SocketAddr) -> Result<Change, MembershipError> {
+        let (nonce, mut question) = (random_id(), Vec::new());
+        ChangePlace { nonce, member: id(member)?, to: Some(address), only_tries: self.only_tries }
+            .encode(&mut question);
+        self.ask(nonce, &question)
+    }
+
+    fn change_vote(&mut self, member: usize, votes: bool) -> Result<Change, MembershipError> {
+        let (nonce, mut question) = (random_id(), Vec::new());
+        ChangeVote { nonce, member: id(member)?, votes, only_tries: self.only_tries }.encode(&mut question);
+        self.ask(nonce, &question)
+    }
+
+    fn ask(&mut self, nonce: u64, question: &[u8]) -> Result<Change, MembershipError> {
+        let (since, mut waits, mut is_silent) = (Instant::now(), None, false);
+        let timeout = if self.only_tries { self.timeout.min(2 * PATIENCE) } else { self.timeout };
+        while since.elapsed() < timeout {
+            let mut answer = None;
+            // Only who leads does anything about it, and the others know where that one is.
+            self.round(&[question, &roll_call(nonce)], |packet| match packet {
+                Packet::Roster(roster) if roster.nonce == nonce => self.group.learn(roster.places),
+                Packet::VoteAnswer(said) if said.nonce == nonce && said.standing != Standing::NotLeader => {
+                    answer = Some((said.standing, said.text.to_owned()));
+                }
+                _ => {}
+            })?;
+            match answer {
+                Some((Standing::Done, _)) => return Ok(Change::Done),
+                Some((Standing::Possible, _)) => return Ok(Change::Possible),
+                Some((Standing::Refused, text)) => return Err(MembershipError::Refused(text)),
+                Some((_, text)) if waits.as_ref() != Some(&text) => (self.tell)(waits.insert(text)),
+                None if waits.is_none() && since.elapsed() > PATIENCE && !is_silent => {
+                    is_silent = true;
+                    (self.tell)("no replica that leads answers yet");
+                }
+                _ => {}
+            }
+        }
+        let why = if self.only_tries { MembershipError::Refused } else { MembershipError::TimedOut };
+        Err(waits.map_or(MembershipError::NoLeader, why))
+    }
+
+    /// Asks everybody, and listens for a [`STEP`].
+    fn round(&self, questions: &[&[u8]], mut hear: impl FnMut(Packet<'_>)) -> io::Result<()> {
+        let passing = |done: io::Result<usize>| {
+            done.or_else(|error| if is_passing(&error) { Ok(0) } else { Err(error) })
+        };
+        let (mut packet, mut buffer) = (Vec::new(), [0; 2048]);
+        for question in questions {
+            self.group.encode_payload(question, &mut packet);
+            for address in self.group.members() {
+                passing(self.socket.send_to(&packet, address))?;
+            }
+        }
+        let end = Instant::now() + STEP;
+        while let Some(left) = end.checked_duration_since(Instant::now()) {
+            self.socket.set_read_timeout(Some(left.max(Duration::from_millis(1))))?;
+            let length = passing(self.socket.recv(&mut buffer))?;
+            self.group.parse(&buffer[..length]).into_iter().for_each(&mut hear);
+        }
+        Ok(())
+    }
+}
+
+fn id(member: usize) -> Result<ReplicaId, MembershipError> {
+    let refused = || {
+        MembershipError::Refused(format!("there is no replica {member}: a group has {MEMBERS_MAX} at most"))
+    };
+    (member < MEMBERS_MAX).then_some(ReplicaId(member as u8)).ok_or_else(refused)
+}
+
+fn roll_call(nonce: u64) -> Vec<u8> {
+    let mut question = Vec::new();
+    ChangePlace { nonce, member: ReplicaId(0), to: None, only_tries: true }.encode(&mut question);
+    question
+}

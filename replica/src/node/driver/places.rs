@@ -1,0 +1,64 @@
+//! Where the members are: as cluster.toml says, and the log where that knows better (M7).
+
+use std::net::SocketAddr;
+
+use electrode::types::ReplicaId;
+
+use super::Driver;
+use crate::core::{About, VoteChange};
+use crate::machine::StateMachine;
+
+impl<M: StateMachine> Driver<M> {
+    /// [`Replica::change_place`](crate::core::Replica::change_place).
+    pub fn change_place(&mut self, member: ReplicaId, to: SocketAddr, only_tries: bool) -> VoteChange {
+        self.count_acks();
+        let Self { endpoint, replica, .. } = self;
+        let (now, members) = (endpoint.now_ns(), endpoint.members());
+        // Those before it that came by a file get into the log first: a list of members has no holes.
+        let mut before =
+            (replica.config().members..member.index().min(members.len())).map(|id| ReplicaId(id as u8));
+        let unplaced = before.find(|other| !only_tries && replica.places().get(*other).is_none());
+        let (member, to) = unplaced.map_or((member, to), |other| (other, members[other.index()]));
+        replica.change_place(now, member, members.get(member.index()).copied(), to, only_tries)
+    }
+
+    /// The log has news.
+    pub(super) fn follow_places(&mut self) {
+        match self.locate(self.listed.clone()) {
+            Ok(moved) if moved.is_empty() => {}
+            Ok(moved) => self.inbox.events.say(About::default(), &format!("by the group's word {}", moved.join(", "))),
+            Err(error) => self.warn(&format!(
+                "cluster.toml does not fit where the group has its members: {error}. `paxos-demo member save` mends the file"
+            )),
+        }
+    }
+
+    /// Has endpoint, replica and the clients of this process go by a file that says `listed`, or changes nothing. Says who has moved.
+    pub(super) fn locate(&mut self, listed: Vec<SocketAddr>) -> electrode::Result<Vec<String>> {
+        let (me, before) = (self.replica.config().me.index(), self.endpoint.members().to_vec());
+        let mut members = self.replica.places().locate(&listed);
+        let own = std::mem::replace(&mut members[me], before[me]);
+        self.endpoint.move_members(&members)?;
+        if own != before[me] {
+            self.warn(&format!(
+                "this replica was moved to {own}, and nobody hears it here: start it there, or `paxos-demo member move {me} {}`",
+                before[me]
+            ));
+        }
+        self.listed = listed;
+        for _ in before.len()..members.len() {
+            self.replica.add_member(self.endpoint.now_ns());
+        }
+        let peers = std::mem::replace(&mut self.peers, self.replica.config().others());
+        self.inbox.ways.doubt(self.peers.difference(peers));
+        self.clients.iter().for_each(|clients| clients.follow(&self.listed, self.replica.places()));
+        let moved = members.iter().enumerate().filter(|(member, now)| before.get(*member) != Some(now));
+        Ok(moved.map(|(member, now)| format!("replica {member} is at {now}")).collect())
+    }
+
+    /// Clients in this process with this group, or a clone of it, follow the members.
+    pub fn guide(&mut self, clients: crate::client::session::Group) {
+        clients.follow(&self.listed, self.replica.places());
+        self.clients.push(clients);
+    }
+}
