@@ -140,6 +140,8 @@ fn a_whole_group_moves_while_it_serves() {
             site.member(&format!("move {id} {}", site.address(3 + id))).unwrap();
             site.start(id, 3 + id, "");
             site.await_all();
+            let waited = site.command(5, "client --config host-5.toml status --wait safe").output().unwrap();
+            assert!(waited.status.success(), "by an old file: {}", stderr(&waited));
         }
     });
     // Nobody is where its file says, and it has no log: its directory knows better.
@@ -166,6 +168,33 @@ fn who_was_off_finds_a_leader_of_which_it_never_heard() {
     });
     site.start(2, 2, "");
     site.await_all();
-    [0, 1, 3].into_iter().for_each(|id| site.running[id] = None);
+    [0, 1].into_iter().for_each(|id| site.running[id] = None);
+    let is_well = |site: &Site| {
+        site.command(2, "client --config host-2.toml status").output().unwrap().status.success()
+    };
+    wait_for("a status that misses nobody without a vote", || is_well(&site).then_some(()));
+    site.running[3] = None;
+    assert!(!is_well(&site));
     site.holds(written);
+}
+
+#[test]
+fn an_old_file_does_not_take_one_replica_for_another() {
+    if !privileged("an_old_file_does_not_take_one_replica_for_another") {
+        return;
+    }
+    let mut site = Site::of_three("udp", Durability::Disk);
+    std::fs::remove_file(site.file("host-2.toml")).unwrap();
+    for (id, host) in [(2, 3), (1, 2)] {
+        site.stop(id);
+        site.member(&format!("move {id} {}", site.address(host))).unwrap();
+        site.start(id, host, "");
+        site.await_all();
+    }
+    let statuses = site.client(&site.first).statuses(std::time::Duration::from_millis(300)).unwrap();
+    assert!(statuses[2].is_none(), "replica 1 answers there");
+    wait_for("the file", || site.member("save --config host-0.toml").ok());
+    let saved = ClusterConfig::load(&site.file("host-0.toml")).unwrap();
+    assert_eq!(saved.replicas, [0, 2, 3].map(|host| site.address(host)));
+    assert_eq!(saved.config_hash(), site.first.config_hash());
 }

@@ -169,6 +169,7 @@ fn from_group(
     file: &Path,
 ) -> Result<(usize, Progress), BackupError> {
     reach::enter(args.netns.as_deref(), &args.config, config)?;
+    let config = &reach::as_it_is(config);
     let group = Group::with_key_of(config)?;
     let mut client = Client::open(group.clone()).map_err(io_error("open a socket"))?;
     let statuses = client.statuses(ANSWER_TIMEOUT).map_err(io_error("ask the replicas"))?;

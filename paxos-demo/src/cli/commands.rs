@@ -156,6 +156,8 @@ fn key(args: &KeyArgs) -> Result<(), KeyFileError> {
 fn client(args: &ClientArgs) -> Result<u8, CommandError> {
     let config = ClusterConfig::load(&args.config)?;
     reach::enter(args.netns.as_deref(), &args.config, &config)?;
+    let is_about_all = matches!(args.request, ClientRequestArgs::Status { .. });
+    let config = if is_about_all { reach::as_it_is(&config) } else { config };
     let mut group = Group::with_key_of(&config)?;
     if let Some(timeout_ms) = args.timeout_ms {
         group = group.with_timeout(Duration::from_millis(timeout_ms));

@@ -47,6 +47,7 @@ pub enum MemberRequestArgs {
         #[arg(value_name = "N")]
         id: usize,
         /// Where it will run, as 10.0.0.4:7100. All replicas learn it, and it is written into cluster.toml.
+        #[arg(value_parser = address)]
         address: Option<SocketAddr>,
         /// It only follows.
         #[arg(long, requires = "address")]
@@ -67,6 +68,7 @@ pub enum MemberRequestArgs {
         #[arg(value_name = "NEW")]
         new: usize,
         /// Where NEW will run, if it is a new one.
+        #[arg(value_parser = address)]
         address: Option<SocketAddr>,
     },
     /// Have all look for replica N at another address, once it has stopped where it is.
@@ -75,10 +77,17 @@ pub enum MemberRequestArgs {
         #[arg(value_name = "N")]
         id: usize,
         /// Where it will run, as 10.0.0.9:7100. It is written into cluster.toml, too.
+        #[arg(value_parser = address)]
         address: SocketAddr,
     },
     /// Write into cluster.toml who has come or moved since it was written.
     Save,
+}
+
+fn address(written: &str) -> Result<SocketAddr, &'static str> {
+    written.parse().map_err(
+        |_| "write 10.0.0.4:7100 or [fd00::4]:7100. A host's name goes into every cluster.toml instead",
+    )
 }
 
 /// Why `member` failed.
@@ -186,6 +195,10 @@ impl Operator<'_> {
         }
         match self.place(id, to)? {
             Change::Done if votes => self.vote(id, true),
+            Change::Done if self.members.get(id).is_some_and(|member| member.votes) => {
+                println!("Replica {id} has a vote, and keeps it until `member remove {id}`.");
+                Ok(Change::Done)
+            }
             change => Ok(change),
         }
     }
@@ -196,7 +209,9 @@ impl Operator<'_> {
         self.say(id, change, &format!("is at {address}"));
         if !self.args.dry_run {
             let how = match self.members.get(id) {
-                Some(_) => "its data directory (--replace if that is lost, --bootstrap if it never ran)",
+                Some(_) => {
+                    "its data directory; without one by --replace (--bootstrap only if none ever ran under this index)"
+                }
                 None => "--bootstrap",
             };
             self.members = self.group.list()?;
@@ -215,6 +230,10 @@ impl Operator<'_> {
         };
         let change = change.map_err(|source| MemberError::Unchanged { id, what, source })?;
         self.say(id, change, done);
+        if !votes && !self.args.dry_run && self.group.list()?.iter().filter(|member| member.votes).count() < 3
+        {
+            eprintln!("Fewer than three vote now: the group stands still whenever one of them is away.");
+        }
         Ok(change)
     }
 

@@ -1,11 +1,16 @@
-//! From which network a command talks to a group.
+//! From which network a command talks to a group, and where it finds the members.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use electrode::fabric::FabricError;
 
 use crate::lab::cluster::network::{View, view};
+use electrode_replica::Membership;
 use electrode_replica::node::config::ClusterConfig;
+
+/// Replicas of the first release never say where the others are.
+const PATIENCE: Duration = Duration::from_millis(200);
 
 /// Why a group cannot be reached from here. Nothing was sent.
 #[derive(Debug, thiserror::Error)]
@@ -51,4 +56,15 @@ pub(crate) fn enter(netns: Option<&Path>, file: &Path, config: &ClusterConfig) -
             Err(ReachError::Gone { config: file.to_owned(), dir: dir.unwrap_or_default() })
         }
     }
+}
+
+/// The group of a file that may be old, with its members where they say that they are. What keeps this from asking them is met, and
+/// said, by whatever asks next.
+pub(super) fn as_it_is(config: &ClusterConfig) -> ClusterConfig {
+    let members = Membership::connect(config).and_then(|mut group| group.list_within(PATIENCE));
+    let mut config = config.clone();
+    for (id, member) in members.unwrap_or_default().iter().enumerate() {
+        config.set_address(id, member.address);
+    }
+    config
 }

@@ -22,7 +22,7 @@ pub enum Moment {
     Safe,
 }
 
-/// Prints the group as it is; exit code 1: a replica is silent. Or as it is once the moment has come; exit code 1: it did not.
+/// Prints the group as it is; exit code 1: a replica with a vote is silent. Or as it is once the moment has come; exit code 1: it did not.
 pub(super) fn status(
     client: &mut Client,
     config: &ClusterConfig,
@@ -43,7 +43,12 @@ pub(super) fn status(
         eprintln!("error: no replica may be stopped now: {obstacle}");
     }
     // Whoever waits for a moment has it, also if a replica is silent.
-    let is_well = if wait.is_some() { obstacle.is_none() } else { statuses.iter().all(Option::is_some) };
+    let answers = |id: &usize| statuses.get(*id).is_some_and(Option::is_some);
+    let is_well = if wait.is_some() {
+        obstacle.is_none()
+    } else {
+        voters(&statuses, config.voters()).iter().all(answers)
+    };
     Ok(if is_well { EXIT_DONE } else { EXIT_FAILED })
 }
 

@@ -118,10 +118,12 @@ pub enum StopError {
 pub(super) fn stop(args: &StopArgs) -> Result<(), CommandError> {
     let config = ClusterConfig::load(&args.config)?;
     let (id, members) = (usize::from(args.id), config.replicas.len());
-    let Some(&address) = config.replicas.get(id) else {
+    if id >= members {
         return Err(ServeError::NoSuchReplica { id: args.id, config: args.config.clone(), members }.into());
-    };
+    }
     reach::enter(args.netns.as_deref(), &args.config, &config)?;
+    let config = reach::as_it_is(&config);
+    let address = config.replicas[id];
     let mut client = Client::open(Group::with_key_of(&config)?).map_err(system("open a socket"))?;
     let mut lookout = Lookout::default();
     let (mut statuses, _) = lookout.look(&mut client, Some(id)).map_err(system("ask for status"))?;

@@ -191,7 +191,9 @@ impl Client {
                 let status: NodeStatus = serde_json::from_slice(json).map_err(|error| {
                     io::Error::new(io::ErrorKind::InvalidData, format!("status reply: {error}"))
                 })?;
-                if slot.is_none() || status.node.has_counters() || status.node.is_short {
+                // Another one may have moved to that address.
+                let is_meant = u64::from(status.replica.id.0) == nonce & 0xff;
+                if is_meant && (slot.is_none() || status.node.has_counters() || status.node.is_short) {
                     *slot = Some(status);
                 }
             }

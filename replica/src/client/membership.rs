@@ -1,16 +1,20 @@
 //! Members come, go and move while the group serves: for an operator, or a program that looks after a group.
 
+mod roll;
+
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::time::{Duration, Instant};
 
 use electrode::abi::MEMBERS_MAX;
-use electrode::types::{ReplicaId, ReplicaSet};
+use electrode::types::ReplicaId;
 
+use self::roll::Roll;
 use super::is_passing;
 use super::session::{Group, random_id};
 use crate::node::config::ClusterConfig;
 use crate::wire::message::{ChangePlace, ChangeVote, Packet, Standing};
+use crate::wire::place::Places;
 
 /// Between two questions: the leader makes a step with each.
 const STEP: Duration = Duration::from_millis(10);
@@ -122,30 +126,21 @@ impl Membership {
 
     /// All members by index, as those say who answer; as the configuration says if nobody does.
     pub fn list(&mut self) -> io::Result<Vec<Member>> {
-        let nonce = random_id();
-        let (mut heard, mut best) = (Vec::new(), (0, ReplicaSet::all(self.group.voters())));
-        let mut deadline = Instant::now() + PATIENCE;
-        while Instant::now() < deadline && heard.len() < self.group.members().len() {
-            self.round(&[&roll_call(nonce)], |packet| {
-                if let Packet::Roster(roster) = packet
-                    && roster.nonce == nonce
-                    && !heard.contains(&roster.from)
-                {
-                    self.group.learn(roster.places);
-                    heard.push(roster.from);
-                    best = if roster.applied >= best.0 { (roster.applied, roster.voters) } else { best };
-                    deadline = Instant::now() + STRAGGLERS;
-                }
-            })?;
+        self.list_within(PATIENCE)
+    }
+
+    /// The same, that waits for a first answer for so long.
+    pub fn list_within(&mut self, patience: Duration) -> io::Result<Vec<Member>> {
+        let mut roll = Roll::new(&self.group);
+        let mut deadline = Instant::now() + patience;
+        while Instant::now() < deadline && roll.heard.len() < self.group.members().len() {
+            let before = roll.heard.len();
+            self.round(&mut roll, None, |_| ())?;
+            if roll.heard.len() > before {
+                deadline = Instant::now() + STRAGGLERS;
+            }
         }
-        let members = (0..).map(ReplicaId).zip(self.group.members());
-        Ok(members
-            .map(|(id, &address)| Member {
-                address,
-                votes: best.1.contains(id),
-                answers: heard.contains(&id),
-            })
-            .collect())
+        Ok(roll.members())
     }
 
     /// Gives a member a vote, once it has what the others have.
@@ -162,6 +157,9 @@ impl Membership {
     pub fn replace(&mut self, old: usize, new: usize) -> Result<Change, MembershipError> {
         if old == new {
             return Err(MembershipError::Refused(format!("replica {old} cannot take its own place")));
+        }
+        if old >= self.list()?.len() {
+            return Err(MembershipError::Refused(format!("there is no replica {old}")));
         }
         match self.add(new)? {
             Change::Done => self.remove(old),
@@ -186,11 +184,11 @@ impl Membership {
     fn ask(&mut self, nonce: u64, question: &[u8]) -> Result<Change, MembershipError> {
         let (since, mut waits, mut is_silent) = (Instant::now(), None, false);
         let timeout = if self.only_tries { self.timeout.min(2 * PATIENCE) } else { self.timeout };
+        let mut roll = Roll::new(&self.group);
         while since.elapsed() < timeout {
             let mut answer = None;
             // Only who leads does anything about it, and the others know where that one is.
-            self.round(&[question, &roll_call(nonce)], |packet| match packet {
-                Packet::Roster(roster) if roster.nonce == nonce => self.group.learn(roster.places),
+            self.round(&mut roll, Some(question), |packet| match packet {
                 Packet::VoteAnswer(said) if said.nonce == nonce && said.standing != Standing::NotLeader => {
                     answer = Some((said.standing, said.text.to_owned()));
                 }
@@ -212,13 +210,15 @@ impl Membership {
         Err(waits.map_or(MembershipError::NoLeader, why))
     }
 
-    /// Asks everybody, and listens for a [`STEP`].
-    fn round(&self, questions: &[&[u8]], mut hear: impl FnMut(Packet<'_>)) -> io::Result<()> {
-        let passing = |done: io::Result<usize>| {
-            done.or_else(|error| if is_passing(&error) { Ok(0) } else { Err(error) })
-        };
+    /// Calls the roll, asks everybody the question, and listens for a [`STEP`].
+    fn round(
+        &self,
+        roll: &mut Roll,
+        question: Option<&[u8]>,
+        mut hear: impl FnMut(Packet<'_>),
+    ) -> io::Result<()> {
         let (mut packet, mut buffer) = (Vec::new(), [0; 2048]);
-        for question in questions {
+        for question in question.into_iter().chain([&roll.question()[..]]) {
             self.group.encode_payload(question, &mut packet);
             for address in self.group.members() {
                 passing(self.socket.send_to(&packet, address))?;
@@ -227,9 +227,14 @@ impl Membership {
         let end = Instant::now() + STEP;
         while let Some(left) = end.checked_duration_since(Instant::now()) {
             self.socket.set_read_timeout(Some(left.max(Duration::from_millis(1))))?;
-            let length = passing(self.socket.recv(&mut buffer))?;
-            self.group.parse(&buffer[..length]).into_iter().for_each(&mut hear);
+            let Some((length, from)) = passing(self.socket.recv_from(&mut buffer))? else { continue };
+            match self.group.parse(&buffer[..length]) {
+                Some(Packet::Roster(roster)) => roll.hear(&roster, from),
+                other => other.into_iter().for_each(&mut hear),
+            }
         }
+        let addresses: Vec<_> = roll.members().iter().map(|member| member.address).collect();
+        self.group.follow(&addresses, &Places::default());
         Ok(())
     }
 }
@@ -241,8 +246,6 @@ fn id(member: usize) -> Result<ReplicaId, MembershipError> {
     (member < MEMBERS_MAX).then_some(ReplicaId(member as u8)).ok_or_else(refused)
 }
 
-fn roll_call(nonce: u64) -> Vec<u8> {
-    let mut question = Vec::new();
-    ChangePlace { nonce, member: ReplicaId(0), to: None, only_tries: true }.encode(&mut question);
-    question
+fn passing<T>(done: io::Result<T>) -> io::Result<Option<T>> {
+    done.map(Some).or_else(|error| if is_passing(&error) { Ok(None) } else { Err(error) })
 }

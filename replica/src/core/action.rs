@@ -240,8 +240,7 @@ pub enum Warning {
     },
     /// Members were added while this one was away.
     #[error(
-        "replica {0} votes, and the cluster.toml of this one does not name it, so the two do not hear each other: have this one read \
-         the file of the others (SIGHUP)"
+        "replica {0} votes, and this one does not know yet where it is. If that stays so: `paxos-demo member save` on this host, and SIGHUP"
     )]
     UnknownVoter(ReplicaId),
     /// A question was refused: the state machine panicked at it.

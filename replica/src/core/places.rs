@@ -8,7 +8,6 @@ use std::net::SocketAddr;
 use electrode::abi::MEMBERS_MAX;
 use electrode::types::{OpNumber, ReplicaId, View};
 
-use super::plant::Plant;
 use super::{Action, NEVER, Obstacle, Replica, VoteChange, Waits};
 use crate::machine::StateMachine;
 use crate::wire::peer::PeerMessage;
@@ -106,7 +105,7 @@ impl<M: StateMachine> Replica<M> {
     /// A member says how much it knows.
     pub(super) fn on_places(&mut self, from: ReplicaId, theirs: u64) {
         let sum = self.places().sum();
-        if theirs != sum && !self.planted(Plant::P24) {
+        if theirs != sum {
             self.pasts.own.places.iter().for_each(|place| self.outbox.send(from, PeerMessage::Place(*place)));
         }
         if theirs > sum {

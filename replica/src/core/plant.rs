@@ -75,7 +75,7 @@ plants! {
     P21, "M4", "votes for a view are counted by who founded the group, whoever votes by the best log";
     P22, "L14", "the kernel answers whatever the time is";
     P23, "L14", "a command is answered before the kernel knows what it changed";
-    P24, "M7", "members do not tell each other where the others are";
+    P24, "M7", "a member that starts again looks for the others where its file has them";
     K1, "F4", "the kernel takes any tag for right";
     K2, "U9", "a member is believed to live because of a Hello, whenever that was said";
 }

@@ -125,7 +125,7 @@ impl<M: StateMachine> Replica<M> {
             counters: Counters::default(),
             config,
         };
-        if !replica.places().is_empty() {
+        if !replica.places().is_empty() && !replica.planted(Plant::P24) {
             replica.outbox.push(Action::FollowPlaces);
         }
         replica.remember(memory)?;

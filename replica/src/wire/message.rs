@@ -15,7 +15,7 @@
 //! | 10 | wish that a member votes, or does not | 16 bytes | zeros: room for the answer |
 //! | 11 | how that stands | 16 bytes | text |
 //! | 12 | wish that a member is at an address, or question for all | 29 bytes | zeros: room for the answer |
-//! | 13 | who votes, and where members are | 22 bytes | [`crate::wire::place::Places`] |
+//! | 13 | who votes, and where members are | 22 bytes | address and port of each |
 //!
 //! Anybody can send a datagram, so parsing is strict: every byte is accounted for, reserved bytes are zero,
 //! and whatever does not fit is a [`MessageError`] that says what was wrong. Nothing here allocates.

@@ -34,7 +34,7 @@ fn with_addresses(text: &str, config: &ClusterConfig, addresses: &[SocketAddr]) 
                 ("address", written),
                 ("votes", false.into()),
             ]));
-        } else if config.replicas[index] != *address {
+        } else if config.replicas[index] != *address && !config.replicas[index].ip().is_unspecified() {
             let is_its = |entry: &&mut Table| {
                 entry.get("index").and_then(|item| item.as_integer()) == Some(index as i64)
             };

@@ -92,6 +92,22 @@ impl ClusterConfig {
         }
     }
 
+    /// The same group, of which a replica is at this address now. One behind the last is a newcomer.
+    ///
+    /// # Panics
+    /// If the index is beyond that.
+    pub fn set_address(&mut self, replica: usize, address: SocketAddr) {
+        if replica == self.replicas.len() {
+            self.replicas.push(address);
+            self.observers += 1;
+        }
+        let before = std::mem::replace(&mut self.replicas[replica], address);
+        let HostNames { addresses, first_addresses } = &self.host_names;
+        if before != address && !addresses.contains_key(&replica) && !first_addresses.contains_key(&replica) {
+            self.first_addresses.entry(replica).or_insert(before);
+        }
+    }
+
     /// The replicas' addresses as the names are known now.
     pub(crate) fn locate(&self, look_up: &mut LookUp<'_>) -> io::Result<Vec<SocketAddr>> {
         let mut find = |(index, address): (usize, &SocketAddr)| match self.host_names.addresses.get(&index) {

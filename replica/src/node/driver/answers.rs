@@ -38,12 +38,16 @@ impl<M: StateMachine> Driver<M> {
         if self.monitor.is_wanted() {
             self.count_acks();
             let members = || (0..self.endpoint.members().len() as u8).map(ReplicaId);
+            // Who has no vote and does not answer may be gone for good, and is no reason for an alarm.
+            let counts = |member| self.replica.electorate().has(member) || !self.replica.is_silent(member);
             self.monitor.tell(Vitals {
                 status: self.status()?,
                 stages: self.stages(),
                 answers: *self.replica.answers(),
-                lag_ops: members().map(|member| self.replica.lag_ops(member)).collect(),
-                silent: members().map(|member| self.replica.is_silent(member)).collect(),
+                lag_ops: members()
+                    .map(|member| self.replica.lag_ops(member).filter(|_| counts(member)))
+                    .collect(),
+                silent: members().map(|member| self.replica.is_silent(member) && counts(member)).collect(),
             });
         }
         Ok(())

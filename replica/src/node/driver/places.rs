@@ -28,7 +28,8 @@ impl<M: StateMachine> Driver<M> {
             Ok(moved) if moved.is_empty() => {}
             Ok(moved) => self.inbox.events.say(About::default(), &format!("by the group's word {}", moved.join(", "))),
             Err(error) => self.warn(&format!(
-                "cluster.toml does not fit where the group has its members: {error}. `paxos-demo member save` mends the file"
+                "cluster.toml does not fit what is known so far of where members are: {error}. If some are not heard, \
+                 `paxos-demo member save` mends the file"
             )),
         }
     }
@@ -41,7 +42,7 @@ impl<M: StateMachine> Driver<M> {
         self.endpoint.move_members(&members)?;
         if own != before[me] {
             self.warn(&format!(
-                "this replica was moved to {own}, and nobody hears it here: start it there, or `paxos-demo member move {me} {}`",
+                "as far as this replica knows it was moved to {own}. If it finds no leader, start it there, or `paxos-demo member move {me} {}`",
                 before[me]
             ));
         }

@@ -24,7 +24,7 @@ fn check_place(members: &[SocketAddr], member: ReplicaId, to: SocketAddr) -> Res
     if let Some(other) =
         members.iter().position(|other| *other == to).filter(|other| *other != member.index())
     {
-        return Err(format!("{to} is the address of replica {other}"));
+        return Err(format!("{to} is the address of replica {other}: use that index, or another port"));
     }
     let kind = |address: SocketAddr| (address.is_ipv4(), address.ip().is_loopback());
     match kind(to) == kind(members[0]) {
@@ -88,7 +88,8 @@ impl<M: StateMachine> Driver<M> {
         let (replica, mut answer) = (&self.replica, Vec::new());
         let (from, applied, voters) =
             (replica.config().me, replica.applied().0, replica.electorate().voters());
-        Roster { nonce, from, applied, voters, places: &replica.places().for_clients() }.encode(&mut answer);
+        Roster { nonce, from, applied, voters, packed: &Roster::pack(self.endpoint.members()) }
+            .encode(&mut answer);
         Ok(self.endpoint.send_message(to, &answer)?)
     }
 

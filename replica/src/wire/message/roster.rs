@@ -3,16 +3,16 @@
 use std::net::SocketAddr;
 
 use bytes::BufMut;
+use electrode::abi::MEMBERS_MAX;
 use electrode::types::{ReplicaId, ReplicaSet};
 use zerocopy::byteorder::little_endian::{U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
 use super::{TAG_CHANGE_PLACE, TAG_ROSTER};
-use crate::machine::ANSWER_BYTES_MAX;
 use crate::wire::fields::{MessageError, reserved, split};
 use crate::wire::place::Address;
 
-const QUESTION_BYTES: usize = size_of::<Answer>() + ANSWER_BYTES_MAX;
+const QUESTION_BYTES: usize = size_of::<Answer>() + MEMBERS_MAX * size_of::<Address>();
 
 #[derive(FromBytes, IntoBytes, Immutable, KnownLayout, Unaligned)]
 #[repr(C)]
@@ -87,21 +87,32 @@ pub struct Roster<'a> {
     pub applied: u64,
     /// Who votes.
     pub voters: ReplicaSet,
-    /// [`Places::for_clients`](crate::wire::place::Places::for_clients).
-    pub places: &'a [u8],
+    /// Where it looks for each: [`Self::pack`].
+    pub packed: &'a [u8],
 }
 
 impl<'a> Roster<'a> {
+    /// Addresses as they travel.
+    pub fn pack(members: &[SocketAddr]) -> Vec<u8> {
+        members.iter().copied().map(Address::of).collect::<Vec<_>>().as_bytes().to_vec()
+    }
+
+    /// The addresses by index; none if they make no sense.
+    pub fn members(&self) -> Vec<SocketAddr> {
+        let members = <[Address]>::ref_from_bytes(self.packed).unwrap_or_default();
+        members.iter().take(MEMBERS_MAX).map(|address| address.get()).collect()
+    }
+
     pub(super) fn parse(datagram: &'a [u8]) -> Result<Self, MessageError> {
-        let (header, places) = split::<Answer>("list of members", datagram)?;
+        let (header, packed) = split::<Answer>("list of members", datagram)?;
         let (from, voters) = (ReplicaId(header.from), ReplicaSet::from_mask(header.voters.get()));
-        Ok(Self { nonce: header.nonce.get(), from, applied: header.applied.get(), voters, places })
+        Ok(Self { nonce: header.nonce.get(), from, applied: header.applied.get(), voters, packed })
     }
 
     /// Appends the datagram to `out`.
     pub fn encode(&self, out: &mut impl BufMut) {
         let (nonce, applied, voters) = (self.nonce.into(), self.applied.into(), self.voters.mask().into());
         out.put_slice(Answer { tag: TAG_ROSTER, from: self.from.0, nonce, applied, voters }.as_bytes());
-        out.put_slice(self.places);
+        out.put_slice(self.packed);
     }
 }
