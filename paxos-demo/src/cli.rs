@@ -1,5 +1,6 @@
 //! The command line: names, options and exit codes that scripts rely on.
 
+mod adopt;
 mod backup;
 mod bench;
 mod check;
@@ -37,6 +38,7 @@ mod values;
 
 use clap::{Parser, Subcommand};
 
+pub use adopt::{AdoptArgs, AdoptError};
 pub use backup::{BackupArgs, BackupError};
 pub use bench::BenchArgs;
 pub use check::{CheckArgs, CheckError};
@@ -101,6 +103,8 @@ pub enum Command {
     Backup(BackupArgs),
     /// Write a backup into a new group, whatever its members and its durability.
     Restore(RestoreArgs),
+    /// When a majority is lost for good: make a new group of what one survivor holds.
+    Adopt(AdoptArgs),
     /// Compare backends, interleaved.
     Bench(BenchArgs),
     /// Load a group that runs already, on other machines or here, and measure it.

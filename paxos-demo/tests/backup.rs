@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::{Command, Output, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use common::{StopOnDrop, loopback, program, start, wait_for};
+use common::{KillOnDrop, StopOnDrop, loopback, program, start, wait_for};
 use paxos_demo::cluster::Cluster;
 use paxos_demo::config::Durability;
 
@@ -145,4 +145,44 @@ fn what_one_disk_holds_is_rescued() {
     for key in 0..KEYS {
         assert_eq!(client.get(&key.to_le_bytes()).unwrap().as_deref(), Some(&key.to_be_bytes()[..]), "{key}");
     }
+}
+
+#[test]
+fn a_survivor_is_adopted_by_a_new_group() {
+    let temp = tempfile::tempdir().unwrap();
+    let [into, file] = ["new.toml", "last.backup"].map(|name| temp.path().join(name));
+    let mut old = start(loopback(3));
+    old.client().unwrap().put(b"key", b"value").unwrap();
+    wait_for("replica 2 to apply it", || {
+        old.statuses(common::PATIENCE).unwrap().remove(2).filter(|status| status.replica.keys == 1)
+    });
+    let (flags, own) = (["--from", "2", "--into", into.to_str().unwrap()], old.config_path());
+    assert!(refused(&run("adopt", &old, &flags, &file)).contains("the group serves"));
+    (0..2).for_each(|id| old.kill(id).unwrap());
+    assert!(
+        refused(&run("adopt", &old, &["--from", "2", "--into", own.to_str().unwrap()], &file))
+            .contains("same `group`")
+    );
+
+    let spawn = |command: &mut Command| {
+        KillOnDrop(command.current_dir(&temp).stdin(Stdio::null()).stdout(Stdio::null()).spawn().unwrap())
+    };
+    let mut adopts =
+        spawn(Command::new(program()).args(["adopt", "--config"]).arg(own).args(flags).arg(&file));
+    wait_for("the survivor's state", || file.exists().then_some(()));
+    assert!(refused(&run("adopt", &old, &flags, &file)).contains("is there already"));
+    old.kill(2).unwrap();
+    let _new = [0, 1, 2].map(|id| {
+        let line = format!("replica --config new.toml --id {id} --data-dir {id} --bootstrap --backend udp");
+        spawn(Command::new(program()).args(line.split(' ')))
+    });
+    assert!(wait_for("its end", || adopts.0.try_wait().unwrap()).success());
+    assert_eq!(
+        done(&common::run(&["client", "--config", into.to_str().unwrap(), "get", "key"])).trim(),
+        "value"
+    );
+    assert!(
+        old.statuses(std::time::Duration::from_millis(200)).unwrap().iter().all(Option::is_none),
+        "old clients are not heard"
+    );
 }

@@ -114,7 +114,7 @@ fn io_error(what: impl Into<String>) -> impl FnOnce(io::Error) -> BackupError {
 }
 
 /// Whom to ask, and the op that a backup must hold: all that was acknowledged by now. A follower, so that the leader is spared.
-fn source(statuses: &[Option<NodeStatus>], founders: usize) -> Option<(usize, OpNumber)> {
+pub(super) fn source(statuses: &[Option<NodeStatus>], founders: usize) -> Option<(usize, OpNumber)> {
     let replicas = || statuses.iter().flatten().map(|status| &status.replica);
     let leader = replicas().filter(|replica| replica.role == RoleName::Leader).max_by_key(|r| r.view)?;
     let same_view = || replicas().filter(|replica| replica.view == leader.view);

@@ -8,7 +8,7 @@ use crate::cli::stop::Stop;
 use crate::cli::{
     ClientArgs, ClientRequestArgs, ClusterArgs, Command, EXIT_DONE, EXIT_FAILED, KeyArgs, StopError,
 };
-use crate::cli::{backup, check, get, log, member, reach, restore, status, stop_replica};
+use crate::cli::{adopt, backup, check, get, log, member, reach, restore, status, stop_replica};
 use crate::lab::cluster::{ClusterError, supervise};
 use crate::lab::{load, regroup, rejoin};
 use crate::store::client::{Client, ClientError};
@@ -42,6 +42,9 @@ pub enum CommandError {
     /// `restore`.
     #[error(transparent)]
     Restore(#[from] restore::RestoreError),
+    /// `adopt`.
+    #[error(transparent)]
+    Adopt(#[from] adopt::AdoptError),
     /// `cluster`.
     #[error(transparent)]
     Cluster(#[from] ClusterError),
@@ -112,6 +115,7 @@ pub fn run(command: Command) -> Result<u8, CommandError> {
         Command::Key(args) => key(&args)?,
         Command::Member(args) => member::run(&args)?,
         Command::Backup(args) => backup::backup(&args)?,
+        Command::Adopt(args) => adopt::adopt(&args)?,
         Command::Restore(args) => restore::restore(&args)?,
         Command::Cluster(ClusterArgs { rolling_restart: true, data_dir: Some(dir), .. }) => {
             supervise::rolling_restart(&dir)?;

@@ -20,6 +20,7 @@
 //! - *One opening a view*: a leader does not freeze and reopen within its view.
 
 mod bounds;
+mod clocks;
 mod founding;
 mod kernel;
 mod lease;

@@ -178,6 +178,12 @@ pub enum Warning {
         /// The incarnation in which it was met.
         life: u32,
     },
+    /// It was found out only after it had taken part.
+    #[error(
+        "this replica took part before anybody was there who knew that its directory is an older copy: writes that were acknowledged \
+         after the copy was made may be lost"
+    )]
+    ServedFromCopy,
     /// The group was founded more than once, and a directory of another founding is in use.
     #[error(
         "replica {member} and this one have data directories of two foundings of this group, and do not work together. The one whose \
@@ -277,7 +283,9 @@ impl Warning {
             | Self::Full { member, .. } => About::member(member),
             Self::UnknownVoter(member) => About::member(member),
             Self::Diverged { leader, differ, .. } => About { op: Some(differ), ..About::member(leader) },
-            Self::Forgot { .. } | Self::Missing { .. } | Self::QuestionPanicked => About::default(),
+            Self::Forgot { .. } | Self::ServedFromCopy | Self::Missing { .. } | Self::QuestionPanicked => {
+                About::default()
+            }
         }
     }
 }

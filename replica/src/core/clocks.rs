@@ -1,9 +1,10 @@
-//! What time it is for the group: its leader writes it on each batch, and keys expire by it.
+//! What time it is for the group (L15): its leader writes it on each batch, and keys expire by it.
 //!
 //! One wrong clock must not carry the time away, for what has expired is gone. So a leader goes by the clock in the middle of
 //! those that it knows, and by the earlier one of two. The time never goes back: where it is ahead it runs at half speed until
 //! the clocks have caught up.
 
+use super::plant::Plant;
 use super::{Action, Electorate, Replica, Role, Warning};
 use crate::machine::StateMachine;
 use electrode::abi::MEMBERS_MAX;
@@ -127,6 +128,9 @@ impl GroupTime {
 impl<M: StateMachine> Replica<M> {
     /// The time that is written on a batch.
     pub(super) fn group_time_ms(&mut self) -> u64 {
+        if self.planted(Plant::P25) {
+            return self.wall_clock_ms;
+        }
         let (now, replicated, who) = (self.now, self.service.clock_ms(), self.electorate());
         self.clocks.set(self.config.me, now, self.wall_clock_ms);
         let Role::Leader(leader) = &mut self.role else { return replicated };

@@ -1,7 +1,7 @@
 //! A new log takes the place of the old one, in one step (U6).
 
 use super::fetch::Fetched;
-use super::{Action, Fatal, Replica, Role, Stored};
+use super::{Action, Fatal, News, Replica, Role, Stored};
 use crate::core::plant::Plant;
 use crate::core::service::Service;
 use crate::machine::StateMachine;
@@ -49,6 +49,12 @@ impl<M: StateMachine> Replica<M> {
                 Err(Refused::Stopped) => return false,
             }
         } else {
+            let mut new = entries.iter().map(|entry| &entry.payload);
+            if let Some(lost) =
+                self.log.entries_from(keep.next()).find(|old| new.next() != Some(&old.payload))
+            {
+                self.outbox.push(Action::Say(News::GivesUp { first: lost.first }));
+            }
             self.log.truncate_suffix(keep);
         }
         for entry in &entries {

@@ -50,6 +50,14 @@ pub enum News {
         /// All of it.
         of_bytes: u64,
     },
+    /// The log of a new view lacks what this one's ended with.
+    #[error(
+        "gives up its ops from {first} on, which the new view lacks: no client was told of them, unless an older copy of a directory was put back"
+    )]
+    GivesUp {
+        /// The first of them.
+        first: OpNumber,
+    },
     /// It has everything again.
     #[error("has everything again, up to op {op}")]
     Recovered {
@@ -108,6 +116,7 @@ impl News {
             Self::Leaves { view: old, .. } => view = Some(old),
             Self::Follows { view: new, leader } => (view, member) = (Some(new), Some(leader)),
             Self::Recovered { op: last } | Self::CatchesUp { have: last } => op = Some(last),
+            Self::GivesUp { first } => op = Some(first),
             Self::Fetches { .. } => {}
             Self::Back { member: other } | Self::LeftToLeader { member: other, .. } => member = Some(other),
         }

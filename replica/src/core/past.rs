@@ -260,6 +260,9 @@ impl<M: StateMachine> Replica<M> {
         self.save_past();
         if !knew {
             self.outbox.push(Action::Warn(Warning::Forgot { life }));
+            if self.is_led() {
+                self.outbox.push(Action::Warn(Warning::ServedFromCopy));
+            }
         }
         self.freeze_for(Intent::Forget { view });
     }

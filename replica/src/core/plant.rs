@@ -76,6 +76,7 @@ plants! {
     P22, "L14", "the kernel answers whatever the time is";
     P23, "L14", "a command is answered before the kernel knows what it changed";
     P24, "M7", "a member that starts again looks for the others where its file has them";
+    P25, "L15", "a leader writes its own clock on its batches";
     K1, "F4", "the kernel takes any tag for right";
     K2, "U9", "a member is believed to live because of a Hello, whenever that was said";
 }

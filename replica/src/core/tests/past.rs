@@ -251,3 +251,16 @@ fn a_replacement_with_a_number_that_is_taken_is_turned_away() {
     let next = PeerMessage::Hello { config_hash: HASH, born: REPLACEMENT + 1 };
     assert!(hear(REPLACEMENT + 1, next).contains(&refused));
 }
+
+/// What D7 cannot give.
+#[test]
+fn what_is_given_up_is_said_and_so_is_a_copy_that_is_found_out_too_late() {
+    let mut replica = back(&[100, 200, LIFE]);
+    introduce(&mut replica, 0, 0);
+    let start = ViewStart { origin: View(5), length: op(0), last_op: op(0), commit: op(0) };
+    replica.on_peer_message(0, id(0), life(0), PeerMessage::StartView { view: View(6), start });
+    replica.on_peer_message(0, id(1), life(1), met(300, 3));
+    let actions: Vec<Action> = std::iter::from_fn(|| replica.next_action()).collect();
+    assert!(actions.contains(&Action::Say(crate::core::News::GivesUp { first: op(1) })), "{actions:?}");
+    assert!(actions.contains(&Action::Warn(Warning::ServedFromCopy)), "{actions:?}");
+}
