@@ -58,6 +58,8 @@ pub struct Rejoin {
     pub before_us: Latency,
     /// Of requests while it fetched the state.
     pub meanwhile_us: Latency,
+    /// The median of each second's 99th percentile, before and meanwhile; 0 without a whole second.
+    pub usual_p99_us: [f64; 2],
     /// From its start until it had everything.
     pub seconds: f64,
     /// Resident memory of the leader when it began, and the most since.
@@ -89,6 +91,8 @@ pub fn run(args: &RejoinArgs, stop: &Stop) -> Result<u8, BenchError> {
         rejoins.push(Rejoin {
             before_us: Latency::of(&before.latency),
             meanwhile_us: Latency::of(&meanwhile.latency),
+            usual_p99_us: [&before, &meanwhile]
+                .map(|window| round(median(&window.p99_by_second).unwrap_or_default() / 1e3, 1)),
             seconds: round(seconds, 2),
             leader_mb,
             errors: before.errors + meanwhile.errors,
@@ -188,13 +192,15 @@ fn resident_mb(pid: u32) -> std::io::Result<u64> {
 fn text(report: &RejoinReport) -> String {
     let ratio = |rejoin: &Rejoin| rejoin.meanwhile_us.p99 / rejoin.before_us.p99.max(0.1);
     let row = |rejoin: &Rejoin| {
-        let Rejoin { before_us, meanwhile_us, seconds, leader_mb, errors } = rejoin;
+        let Rejoin { before_us, meanwhile_us, usual_p99_us, seconds, leader_mb, errors } = rejoin;
         vec![
             short(before_us.p50),
             short(meanwhile_us.p50),
             short(before_us.p99),
             short(meanwhile_us.p99),
             format!("x{:.2}", ratio(rejoin)),
+            short(usual_p99_us[0]),
+            short(usual_p99_us[1]),
             short(meanwhile_us.max),
             format!("{seconds:.1}"),
             format!("{} to {}", leader_mb.0, leader_mb.1),
@@ -207,6 +213,8 @@ fn text(report: &RejoinReport) -> String {
         "p99 before",
         "meanwhile",
         "",
+        "of the median second",
+        "meanwhile",
         "max",
         "seconds",
         "leader, MB",
@@ -215,7 +223,7 @@ fn text(report: &RejoinReport) -> String {
     let rows = report.rejoins.iter().map(row).collect();
     format!(
         "{}\nA replica of {} fetched a state of {} MB while {} clients asked {} requests a second ({}): p99 x{:.2} in the median.",
-        table(header, 9, rows),
+        table(header, 11, rows),
         report.replicas,
         report.state_mb,
         report.clients,

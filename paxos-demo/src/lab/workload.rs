@@ -10,6 +10,7 @@ pub mod batch_socket;
 mod control;
 mod look;
 pub mod model;
+mod seconds;
 mod unanswered;
 
 use std::collections::HashMap;
@@ -24,6 +25,7 @@ use self::batch_socket::BatchSocket;
 pub use self::control::{Control, Phase};
 pub use self::look::Look;
 use self::model::Model;
+use self::seconds::Seconds;
 pub use self::unanswered::Unanswered;
 use crate::store::session::{CommandTooLong, Group, Session, Step, random_id};
 use electrode_replica::wire::message::ClientReply;
@@ -76,6 +78,8 @@ pub struct Outcome {
     /// had no answer when the window ended count with the time until then: in an open loop all of them, in a closed
     /// one those that had waited longer than any answer took.
     pub latency: Histogram<u64>,
+    /// In an open loop: the 99th percentile of each whole second of the window, in nanoseconds.
+    pub p99_by_second: Vec<f64>,
 }
 
 /// Why a run could not be made.
@@ -141,6 +145,7 @@ struct Run<'a> {
     command: Vec<u8>,
     phase: Phase,
     window_start: Option<Instant>,
+    seconds: Option<Seconds>,
     outcome: Outcome,
 }
 
@@ -177,6 +182,7 @@ impl<'a> Run<'a> {
             command: Vec::new(),
             phase: Phase::WarmUp,
             window_start: None,
+            seconds: None,
             outcome: Outcome {
                 requests: 0,
                 seconds: 0.0,
@@ -185,6 +191,7 @@ impl<'a> Run<'a> {
                 error_samples: Vec::new(),
                 retries: 0,
                 latency: latencies(&[]),
+                p99_by_second: Vec::new(),
             },
         })
     }
@@ -256,7 +263,10 @@ impl<'a> Run<'a> {
             return;
         }
         match (self.phase, phase) {
-            (_, Phase::Measure) => self.window_start = Some(now),
+            (_, Phase::Measure) => {
+                self.window_start = Some(now);
+                self.seconds = self.load.rate.map(|_| Seconds::new(now));
+            }
             (Phase::Measure, _) => self.end_window(now),
             _ => {}
         }
@@ -271,6 +281,7 @@ impl<'a> Run<'a> {
     fn end_window(&mut self, now: Instant) {
         let start = self.window_start.unwrap_or(now);
         self.outcome.seconds = now.saturating_duration_since(start).as_secs_f64();
+        self.outcome.p99_by_second = self.seconds.take().map(|seconds| seconds.p99).unwrap_or_default();
         let busy = self.clients.iter().filter(|client| client.session.is_busy()).map(|client| client.arrived);
         let waiting = busy.chain(self.arrivals.iter().flat_map(Arrivals::waiting));
         let which = if self.arrivals.is_some() { Unanswered::All } else { Unanswered::SlowerThanAnswers };
@@ -309,6 +320,7 @@ impl<'a> Run<'a> {
                 self.outcome.checked += 1;
                 if self.phase == Phase::Measure {
                     self.outcome.requests += 1;
+                    self.seconds.iter_mut().for_each(|seconds| seconds.record(now, latency));
                     self.outcome.latency.saturating_record(latency.as_nanos() as u64);
                 }
                 if let Err(text) = verdict {

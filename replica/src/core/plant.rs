@@ -149,7 +149,7 @@ mod tests {
             let one = Plants::from(*plant);
             assert_eq!(Plant::ALL.iter().filter(|p| one.has(**p)).collect::<Vec<_>>(), [plant]);
         }
-        assert_eq!(Plant::ALL.len(), 40);
+        assert_eq!(Plant::ALL.len(), 42);
         assert!("A10".parse::<Plant>().is_err());
     }
 }

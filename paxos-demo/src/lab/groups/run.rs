@@ -253,6 +253,7 @@ mod tests {
             errors: 0,
             error_samples: Vec::new(),
             retries: 0,
+            p99_by_second: Vec::new(),
             latency: Histogram::new(3).unwrap(),
         }
     }

@@ -76,6 +76,7 @@ pub fn names() {
         errors,
         error_samples,
         retries,
+        p99_by_second: Vec::new(),
         latency,
     };
     implements!(Outcome: Send + Sync + Clone + Debug);

@@ -159,7 +159,7 @@ fn a_busy_leader_gives_little_at_a_time() {
     commit(&mut replica, 2);
     replica.on_peer_message(MS, id(1), life(1), question(32 << 10));
     let portion = given(&mut replica);
-    assert!((4000..6000).contains(&portion), "{portion}");
+    assert_eq!(portion, 4 * replica.reach.chunk_bytes(id(0), id(1)));
     replica.on_tick(MS + 150_000);
     assert_eq!((given(&mut replica), replica.next_deadline()), (0, Some(MS + 200_000)));
     replica.on_tick(MS + 200_000);

@@ -53,7 +53,7 @@ fn the_first_one_brings_the_group_where_the_first_release_does_not_follow() {
     let vote = Vote { last_normal_view: View(0), last_op: op(1), commit: op(1) };
     let vote = PeerMessage::DoViewChangeAmong { view: CHANGEABLE, vote, who: Electorate::founders(3) };
     // Whoever asked hears that it can be done now.
-    assert_eq!(status(&from(&mut replica, 0, 1, vote)), [ReplyStatus::TryAgain]);
+    assert_eq!(status(&from(&mut replica, 0, 1, vote)), [ReplyStatus::NotLeader]);
     assert!(replica.is_leading() && replica.view() == CHANGEABLE);
     ask(&mut replica, 0, 2, 1, &recent());
     assert_eq!(prepares(&drain(&mut replica)).last(), Some(&(3, 3)), "behind the first op of the view");

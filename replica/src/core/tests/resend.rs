@@ -163,8 +163,13 @@ fn who_is_far_behind_gets_two_ops_for_each_that_commits_meanwhile() {
     let mut leader = with_prepared(3, 1000, |config| config.repair_ops = 30);
     let need = |leader: &mut Replica, now, commit, have| {
         leader.on_quorum(now, op(commit));
-        from(leader, now, 2, PeerMessage::NeedPrepares { view: View(0), have: op(have), upto: op(1000) });
-        resends(&drain(leader)).len()
+        resends(&from(
+            leader,
+            now,
+            2,
+            PeerMessage::NeedPrepares { view: View(0), have: op(have), upto: op(1000) },
+        ))
+        .len()
     };
     assert_eq!(need(&mut leader, 0, 900, 0), 30);
     assert_eq!(need(&mut leader, MS, 905, 30), 10);

@@ -261,7 +261,10 @@ fn a_newcomer_is_looked_for_once_its_op_is_committed() {
     assert_eq!(prepares(&drain(&mut replica)), [(2, 2)], "one op, however often it is asked for");
     assert!(replica.places().is_empty());
     replica.on_quorum(0, op(2));
-    assert!(matches!(drain(&mut replica)[..], [Action::SavePast(_), Action::FollowPlaces]));
+    assert!(matches!(
+        [replica.next_action(), replica.next_action()],
+        [Some(Action::SavePast(_)), Some(Action::FollowPlaces)]
+    ));
     assert_eq!(place(&mut replica, 4), VoteChange::Done);
 
     let bytes = replica.service().snapshot(op(2)).encode();
@@ -295,10 +298,28 @@ fn who_asks_during_the_first_change_waits_for_no_timer() {
     ask(&mut replica, 0, 7, 1, &set("v"));
     replica.on_frozen(0, 0);
     drain(&mut replica);
-    from(&mut replica, 0, 1, vote(0));
-    let step = drain(&mut replica).iter().find_map(|action| match action {
+    let step = from(&mut replica, 0, 1, vote(0)).iter().find_map(|action| match action {
         Action::Reply { bytes, .. } => Some(session.on_packet(&group, &Packet::parse(bytes).unwrap(), now)),
         _ => None,
     });
     assert!(matches!(step, Some(Step::Send)), "{step:?}");
+}
+
+#[test]
+fn who_missed_a_place_hears_of_it_from_any_member() {
+    let [mut knows, mut missed] = [leader(), leader()];
+    let place = knows.places().next(id(4), op(7), None, address(9));
+    from(&mut knows, 0, 2, PeerMessage::Place(place));
+    knows.on_tick(0);
+    assert!(sent(&drain(&mut knows), 1).contains(&&PeerMessage::Places { sum: 7 }));
+    assert_eq!(
+        sent(&from(&mut missed, 0, 1, PeerMessage::Places { sum: 7 }), 1),
+        [&PeerMessage::Places { sum: 0 }]
+    );
+    assert_eq!(
+        sent(&from(&mut knows, 0, 1, PeerMessage::Places { sum: 0 }), 1),
+        [&PeerMessage::Place(place)]
+    );
+    assert_eq!(from(&mut missed, 0, 1, PeerMessage::Place(place)), [Action::FollowPlaces]);
+    assert_eq!(from(&mut missed, 0, 1, PeerMessage::Places { sum: 7 }), []);
 }

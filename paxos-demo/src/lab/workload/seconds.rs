@@ -1,0 +1,45 @@
+//! The 99th percentile of each second. One stall of a shared machine decides that of a whole minute; of these it spoils one.
+
+use std::time::{Duration, Instant};
+
+use hdrhistogram::Histogram;
+
+pub(super) struct Seconds {
+    current: Histogram<u64>,
+    ends: Instant,
+    /// Of those that are over, in nanoseconds.
+    pub p99: Vec<f64>,
+}
+
+impl Seconds {
+    pub fn new(start: Instant) -> Self {
+        Self { current: super::latencies(&[]), ends: start + Duration::from_secs(1), p99: Vec::new() }
+    }
+
+    pub fn record(&mut self, now: Instant, latency: Duration) {
+        let ns = latency.as_nanos() as u64;
+        while now >= self.ends {
+            // A second without an answer is as bad as the wait for the next one.
+            self.p99
+                .push(if self.current.is_empty() { ns } else { self.current.value_at_quantile(0.99) } as f64);
+            self.current.reset();
+            self.ends += Duration::from_secs(1);
+        }
+        self.current.saturating_record(ns);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_second_has_its_own_also_one_without_an_answer() {
+        let start = Instant::now();
+        let mut seconds = Seconds::new(start);
+        for (ms, ns) in (1..=100).map(|n| (n, n)).chain([(1500, 7), (3500, 2000)]) {
+            seconds.record(start + Duration::from_millis(ms), Duration::from_nanos(ns));
+        }
+        assert_eq!(seconds.p99, [99.0, 7.0, 2000.0]);
+    }
+}
