@@ -55,6 +55,10 @@ mod none {
             match *self {}
         }
 
+        pub fn resolve_all(&self) {
+            match *self {}
+        }
+
         pub fn meet_carrier(&self) {
             match *self {}
         }

@@ -270,6 +270,11 @@ impl FastPath for SimKernel {
         });
     }
 
+    fn move_member(&mut self, member: ReplicaId, to: SocketAddr) {
+        self.members[member.index()] = to;
+        self.at("moving a member", |kernel| kernel.config.members[member.index()] = to);
+    }
+
     fn set_keys(&mut self, keys: &Keys) -> Result<()> {
         let slots = keys.slots();
         self.at("invalidating keys", |kernel| {

@@ -331,12 +331,18 @@ fn fast_path(
 ) -> electrode::Result<Box<dyn FastPath>> {
     let node = config.me.index();
     let whole = world.programs != Programs::Stepped;
+    let mut members = config.members.clone();
+    if config.may_grow {
+        // As in the programs' table, where those that are not there yet are zeros.
+        members.resize(electrode::abi::MEMBERS_MAX, ([0u8; 16], 0).into());
+    }
+    world.nodes[node].kernel.config.members.clone_from(&members);
     let inner: Box<dyn FastPath> = if world.programs == Programs::Bytecode {
         let (object, path) = bytecode::load(world.seed, config, world.now)?;
         world.nodes[node].object = Some(object);
         path
     } else {
-        Box::new(SimKernel { shared: shared.clone(), node, members: config.members.clone(), stepped: !whole })
+        Box::new(SimKernel { shared: shared.clone(), node, members, stepped: !whole })
     };
     Ok(Box::new(WatchedPath { shared: shared.clone(), node, inner, whole }))
 }

@@ -133,7 +133,10 @@ impl FastPath for WatchedPath {
     }
 
     fn move_member(&mut self, member: ReplicaId, to: SocketAddr) {
-        self.inner.move_member(member, to);
+        self.call("moving a member", |path| path.move_member(member, to));
+        if let Some(object) = &lock(&self.shared).nodes[self.node].object {
+            object.resolve_all();
+        }
     }
 
     fn carrier(&self) -> Option<SocketAddr> {

@@ -126,7 +126,8 @@ pub(crate) fn params(
         ifindex,
         port_be: own.port().to_be(),
         slf: config.me.0,
-        members: config.members.len() as u8,
+        // Those that are not there yet have neither address nor incarnation, so nothing counts in their name (F4).
+        members: if config.may_grow { crate::abi::MEMBERS_MAX } else { config.members.len() } as u8,
         ipv6: own.is_ipv6().into(),
         offload_broadcast: config.offloads.broadcast.into(),
         offload_fast_ack: config.offloads.fast_ack.into(),
@@ -157,10 +158,6 @@ impl Ebpf {
         // they take a time for another one.
         if leased || crate::clock::is_boot_shifted() {
             params.answers = 0;
-        }
-        if config.may_grow {
-            // Those that are not there yet have neither address nor incarnation, so nothing counts in their name (F4).
-            params.members = crate::abi::MEMBERS_MAX as u8;
         }
         // A number that nobody can know.
         params.answer_seed = RandomState::new().build_hasher().finish();

@@ -93,6 +93,11 @@ impl Bytecode {
         self.view.fetch(kernel);
     }
 
+    /// What the watcher of neighbours does after a member has come or moved.
+    pub fn resolve_all(&self) {
+        self.view.resolve_all();
+    }
+
     /// What the egress program does when it meets a carrier.
     pub fn meet_carrier(&self) {
         self.view.meet_carrier();

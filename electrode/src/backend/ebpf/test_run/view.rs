@@ -2,6 +2,7 @@
 //! those who call them and those who are user space take turns.
 
 use std::io;
+use std::net::Ipv6Addr;
 use std::os::fd::{AsFd, AsRawFd};
 use std::ptr;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
@@ -186,6 +187,9 @@ impl View {
         // SAFETY: as above.
         let raw: elec_config = unsafe { read(self.config.element(0)) };
         (kernel.config.view, kernel.config.leader) = (raw.view, raw.leader);
+        for (member, raw) in kernel.config.members.iter_mut().zip(raw.members) {
+            *member = (Ipv6Addr::from(raw.addr).to_canonical(), u16::from_be(raw.port_be)).into();
+        }
         // SAFETY: as above.
         let raw: elec_keys = unsafe { read(self.keys.element(0)) };
         kernel.keys = raw.key.map(|key| key_of(&key));
