@@ -68,7 +68,8 @@ pub enum Change {
 ///
 /// ```no_run
 /// # use electrode_replica::{Group, Membership};
-/// let mut members = Membership::connect(&Group::load("cluster.toml")?)?.progress(|waits| eprintln!("{waits}"));
+/// let group = Group::load("cluster.toml")?;
+/// let mut members = Membership::connect(&group)?.progress(|waits| eprintln!("{waits}"));
 /// members.move_to(3, "10.0.0.4:7100".parse()?)?; // The next index: a newcomer. Start it there.
 /// members.replace(1, 3)?;
 /// # Ok::<(), Box<dyn std::error::Error>>(())

@@ -71,9 +71,16 @@ mod tests {
         let end = "\n[timeouts]\nbusy_poll_us = 0\n";
         let newcomer = "\n[[replicas]]\nindex = 1\naddress = \"10.0.0.2:7100\"\nvotes = false\n";
         assert_eq!(
-            moved(&format!("{front}'db0:7100' # rack 4\n{end}")),
-            format!("{front}\"10.0.0.9:7100\" # rack 4\nfirst_address = \"db0:7100\"\n{newcomer}{end}")
+            moved(&format!("{front}'10.0.0.1:7100' # rack 4\n{end}")),
+            format!("{front}\"10.0.0.9:7100\" # rack 4\nfirst_address = \"10.0.0.1:7100\"\n{newcomer}{end}")
         );
         moved("\u{feff}replicas = [{ index = 0, address = '10.0.0.1:7100' }]\r\ngroup = 7");
+    }
+
+    #[test]
+    fn a_name_that_is_not_known_here_stays() {
+        let text = "group = 7\n\n[[replicas]]\nindex = 0\naddress = 'db0:7100'\n";
+        let config = ClusterConfig::parse(text).unwrap();
+        assert_eq!(with_addresses(text, &config, &[([10, 0, 0, 9], 7100).into()]).unwrap(), text);
     }
 }
