@@ -47,7 +47,8 @@ const DEFECTS: [Plant; 15] = [
 #[test]
 fn every_defect_has_its_story() {
     let told: Vec<_> = stories().iter().map(|(_, story)| story.plant()).collect();
-    let missing: Vec<_> = DEFECTS.iter().filter(|defect| !told.contains(defect)).collect();
+    let defects = DEFECTS.iter().chain(Plant::ALL.iter().filter(|plant| plant.needs_story()));
+    let missing: Vec<_> = defects.filter(|defect| !told.contains(defect)).collect();
     assert!(missing.is_empty() || std::env::var_os("STORY").is_some(), "no story tells {missing:?}");
 }
 

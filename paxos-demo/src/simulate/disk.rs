@@ -16,7 +16,7 @@ use super::kernel_path::left_log;
 use super::world::{Happening, Shared, World, lock};
 use electrode_replica::core::Past;
 use electrode_replica::core::log::LogEntry;
-use electrode_replica::core::plant::Plant;
+use electrode_replica::core::plant::{Plant, Plants};
 use electrode_replica::core::snapshot::Snapshot;
 use electrode_replica::node::config::Durability;
 use electrode_replica::storage::{Progress, Storage, StorageError};
@@ -97,6 +97,15 @@ impl Disk {
         self.writing = None;
     }
 
+    /// The last batch of the log cannot be read any more. Storage has noted how far it had synced, and so tells that from a torn end.
+    pub(super) fn damage(&mut self, plants: Plants) {
+        self.log.pop();
+        self.durable = self.end();
+        if !plants.has(Plant::S3) {
+            self.past.lose_log();
+        }
+    }
+
     fn put_snapshot(&mut self, op: OpNumber, bytes: Bytes) {
         if self.snapshot.as_ref().is_none_or(|(old, _)| op > *old) {
             self.log.retain(|entry| entry.last > op);
@@ -155,7 +164,7 @@ impl World {
         if disk.syncing.is_none() && (disk.end() > disk.durable || disk.writing.is_some()) {
             disk.syncing = Some(disk.end());
             let life = self.nodes[node].life;
-            let at = self.now + self.rng.u64(1..=self.weather.fsync_ns_max);
+            let at = self.now + self.nodes[node].slower_ns + self.rng.u64(1..=self.weather.fsync_ns_max);
             self.plan(at, Happening::Synced { node, life });
         }
     }

@@ -100,6 +100,8 @@ pub(super) struct Machine {
     pub disk: Disk,
     /// It takes nothing until then.
     pub full_until: u64,
+    /// What a story adds to each sync of its log.
+    pub slower_ns: u64,
     /// A copy that somebody made of it.
     pub copy: Option<Copied>,
     /// The step of the key file that its process has read.
@@ -149,6 +151,7 @@ impl Machine {
             fate: Fate::Returns,
             lost_power: false,
             full_until: 0,
+            slower_ns: 0,
             life: 0,
             dies_in: None,
             leaves_by: None,

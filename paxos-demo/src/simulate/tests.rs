@@ -35,7 +35,7 @@ fn no_rule_is_broken() {
 
 #[test]
 fn planted_bugs_are_noticed() {
-    for plant in Plant::ALL {
+    for plant in Plant::ALL.iter().filter(|plant| !plant.needs_story()) {
         let setting = Setting { plants: (*plant).into(), ..Setting::default() };
         let summary = run_seeds(0, PLANT_SEEDS, &setting, None);
         let outcome = summary.violation.unwrap_or_else(|| {

@@ -10,7 +10,7 @@ use super::lease::Vow;
 use super::{Action, Departure, GateRole, News, Replica, Role};
 use crate::core::plant::Plant;
 use crate::machine::StateMachine;
-use crate::wire::peer::ViewStart;
+use crate::wire::peer::{PeerMessage, ViewStart};
 use bytes::Bytes;
 use electrode::types::{OpNumber, View};
 
@@ -106,7 +106,13 @@ impl<M: StateMachine> Replica<M> {
 
     fn carry_out(&mut self, intent: Intent) {
         match intent {
-            Intent::ChangeView { view, .. } => self.start_view_change(view),
+            Intent::ChangeView { view, why } => {
+                if why == Departure::Handover {
+                    // So that all save at the same time. It is no vote, and no life of this replica leads the old view again (L11).
+                    self.send_to_others(&PeerMessage::StartViewChange { view });
+                }
+                self.start_view_change(view);
+            }
             Intent::EnterView { view, start } => self.enter_view(view, start),
             Intent::CatchUp { op, snapshot } => self.catch_up(op, snapshot),
             Intent::Forget { view } => self.recover_from(view),

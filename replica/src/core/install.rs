@@ -63,6 +63,8 @@ impl<M: StateMachine> Replica<M> {
                 return false;
             }
         }
+        // D3: the view was saved when it was left for, and `last_normal_view` says nothing without a log.
+        let is_saved = !self.config.durable && matches!(self.role, Role::ViewChange(_)) && view == self.view;
         self.go_to(view);
         if self.planted(Plant::P6) {
             self.last_normal_view = view;
@@ -74,7 +76,9 @@ impl<M: StateMachine> Replica<M> {
             self.stored = Stored::of(self.log.payload_bytes());
         }
         self.last_normal_view = view;
-        self.save_state();
+        if !is_saved {
+            self.save_state();
+        }
         true
     }
 

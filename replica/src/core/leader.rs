@@ -359,7 +359,8 @@ impl<M: StateMachine> Replica<M> {
         // Members that answer, and hear this leader, may have slow disks, which would be no faster for the next one.
         let lately = now.saturating_sub(self.config.leader_timeout_ns);
         let is_heard = !self.suspects.iter().any(|at| *at != NEVER && *at >= lately);
-        let patience = if self.config.durable && !others_wait && is_heard { SYNC_PATIENCE } else { 1 };
+        let may_sync = self.config.durable && !self.config.plants.has(Plant::S2);
+        let patience = if may_sync && !others_wait && is_heard { SYNC_PATIENCE } else { 1 };
         let stuck = now >= waits_since.saturating_add(patience * self.config.step_down_ns);
         if now >= leader.housekeeping_at {
             self.forget_prefix();

@@ -79,9 +79,17 @@ plants! {
     P25, "L15", "a leader writes its own clock on its batches";
     K1, "F4", "the kernel takes any tag for right";
     K2, "U9", "a member is believed to live because of a Hello, whenever that was said";
+    S1, "C10", "in a story only: who waited for a view once counts as waiting for ever";
+    S2, "C10", "in a story only: a leader has no more patience with slow disks than with silence";
+    S3, "D7", "in a story only: a damaged end of the log passes for a torn one";
 }
 
 impl Plant {
+    /// Whether it takes faults that last longer than those of a seed, or that no seed draws.
+    pub fn needs_story(self) -> bool {
+        matches!(self, Self::S1 | Self::S2 | Self::S3)
+    }
+
     /// Whether it is in the model of the kernel's side or in how that outlives its process, and not in what ships:
     /// the bytecode is without it.
     pub fn is_modelled(self) -> bool {
@@ -149,7 +157,7 @@ mod tests {
             let one = Plants::from(*plant);
             assert_eq!(Plant::ALL.iter().filter(|p| one.has(**p)).collect::<Vec<_>>(), [plant]);
         }
-        assert_eq!(Plant::ALL.len(), 42);
+        assert_eq!(Plant::ALL.len(), 45);
         assert!("A10".parse::<Plant>().is_err());
     }
 }

@@ -59,7 +59,7 @@ impl<M: StateMachine> Replica<M> {
         self.go_to(view);
         self.counters.view_changes += 1;
         self.enter_view_change(true);
-        // D3: on disk before anybody hears of it.
+        // D3: on disk before the vote leaves.
         if !self.planted(Plant::P3) {
             self.save_state();
         }
@@ -410,7 +410,9 @@ impl<M: StateMachine> Replica<M> {
         }
         if self.now >= change.give_up_at {
             let began = change.start.is_some() && leader != self.config.me;
-            let lately = self.now.saturating_sub(self.config.view_change_timeout_ns);
+            let lasts =
+                if self.config.plants.has(Plant::S1) { NEVER } else { self.config.view_change_timeout_ns };
+            let lately = self.now.saturating_sub(lasts);
             change.seen[self.config.me.index()] = self.now;
             let seen = (0..).map(ReplicaId).zip(&change.seen);
             let waiting = seen.filter(|(_, at)| **at != NEVER && **at >= lately).map(|(member, _)| member);

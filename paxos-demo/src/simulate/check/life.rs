@@ -65,7 +65,10 @@ impl Checker {
 
     /// A message to another replica.
     pub(in super::super) fn says(&mut self, node: usize, message: &PeerMessage, disk: &Disk) -> Checked {
+        let is_in_its_view = disk.state.is_some_and(|(saved, _)| saved == self.witnesses[node].view);
         match message {
+            // D3: who led may say that it leaves before that is on disk.
+            PeerMessage::StartViewChange { .. } if self.witnesses[node].leads && is_in_its_view => Ok(()),
             PeerMessage::StartViewChange { view } => self.leaves_for(node, *view, disk),
             PeerMessage::DoViewChange { view, vote } | PeerMessage::DoViewChangeAmong { view, vote, .. } => {
                 self.leaves_for(node, *view, disk)?;
@@ -134,7 +137,8 @@ impl Checker {
             let checker = if witness.whole && witness.view == View(0) && last.0 == 0 { "C11" } else { "C6" };
             return Err(Violation::new(checker, node, what));
         }
-        if disk.state != Some((view, view)) {
+        let keeps_log = self.durability != Durability::Memory;
+        if disk.state.is_none_or(|(saved, normal)| saved != view || keeps_log && normal != view) {
             let what = format!("opens in view {view}, its disk says {:?}", disk.state);
             return Err(Violation::new("C11", node, what));
         }

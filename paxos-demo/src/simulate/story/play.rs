@@ -180,6 +180,11 @@ impl Teller {
                 let disk = Disk::of_replacement(world.nodes[*node].life);
                 world.dead(*node)?.copy = Some(Copied { disk, is_due: true });
             }
+            Command::Damage(node) => {
+                let plants = world.plants;
+                world.dead(*node)?.disk.damage(plants);
+            }
+            Command::Slow { node, ms } => world.nodes[*node].slower_ns = ms * MS,
             Command::FoundAnew(nodes) => return world.found_anew(nodes),
             Command::Expect(expect) => return world.expect(expect),
             Command::Tick(_) => {}

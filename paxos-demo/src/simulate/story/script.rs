@@ -109,6 +109,12 @@ pub(super) enum Command {
     PutBack(usize),
     /// Its data directory is lost.
     Replace(usize),
+    /// The end of its log.
+    Damage(usize),
+    Slow {
+        node: usize,
+        ms: u64,
+    },
     /// By the replicas with these numbers; the others keep their directories.
     FoundAnew(Vec<usize>),
     Tick(u64),
@@ -239,6 +245,10 @@ impl Words<'_> {
             ["copy", node] => Command::Copy(self.node(node)?),
             ["put", "back", node] => Command::PutBack(self.node(node)?),
             ["replace", node] => Command::Replace(self.node(node)?),
+            ["damage", node] => Command::Damage(self.node(node)?),
+            ["slow", node, ms] => {
+                Command::Slow { node: self.node(node)?, ms: number(ms).ok_or("`slow` takes milliseconds")? }
+            }
             ["found", "anew"] => Command::FoundAnew((0..self.replicas).collect()),
             ["found", "anew", ref nodes @ ..] => {
                 Command::FoundAnew(nodes.iter().map(|node| self.node(node)).collect::<Result<_, _>>()?)

@@ -36,13 +36,16 @@ fn what_is_in_flight_is_answered_first_and_whoever_comes_later_learns_who_leads(
     replica.on_frozen(0, 0);
     let vote = Vote { last_normal_view: View(0), last_op: op(1), commit: op(1) };
     let actions = drain(&mut replica);
-    assert_eq!(sent(&actions, 1), [&left(2)]);
-    assert_eq!(sent(&actions, 2), [&left(2), &PeerMessage::DoViewChange { view: View(2), vote }]);
+    let saved = actions.iter().position(|action| matches!(action, Action::SaveState { .. })).unwrap();
+    let (before, after) = actions.split_at(saved);
+    assert_eq!([sent(before, 1), sent(before, 2)], [[&left(2)]; 2], "all save at the same time");
+    assert_eq!(sent(after, 2), [&left(2), &PeerMessage::DoViewChange { view: View(2), vote }]);
     assert!(!replica.hand_over(0), "it is the best log, perhaps the only one");
 
     let start = ViewStart { origin: View(0), length: op(1), last_op: op(1), commit: op(1) };
     let actions = from(&mut replica, 0, 2, PeerMessage::StartView { view: View(2), start });
     assert_eq!(redirections(&actions), [(8, ReplyStatus::NotLeader, 2), (9, ReplyStatus::NotLeader, 2)]);
+    assert!(!actions.iter().any(|action| matches!(action, Action::SaveState { .. })), "and only once");
     assert!(replica.hand_over(0));
 }
 

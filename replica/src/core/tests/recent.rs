@@ -49,7 +49,7 @@ fn the_first_one_brings_the_group_where_the_first_release_does_not_follow() {
     replica.on_quorum(0, op(1));
     assert!(drain(&mut replica).contains(&Action::Freeze));
     replica.on_frozen(0, 1);
-    assert_eq!(sent(&drain(&mut replica), 1), [&PeerMessage::StartViewChange { view: CHANGEABLE }]);
+    assert_eq!(sent(&drain(&mut replica), 1), [&PeerMessage::StartViewChange { view: CHANGEABLE }; 2]);
     let vote = Vote { last_normal_view: View(0), last_op: op(1), commit: op(1) };
     let vote = PeerMessage::DoViewChangeAmong { view: CHANGEABLE, vote, who: Electorate::founders(3) };
     // Whoever asked hears that it can be done now.

@@ -72,7 +72,10 @@ fn a_quorum_of_votes_makes_a_leader_and_what_it_inherits_commits_in_its_view() {
     let mut replica = candidate();
     let actions = from(&mut replica, 0, 2, votes(1, vote(0, 1, 1)));
     let opens = position(&actions, |action| matches!(action, Action::OpenGate { role: GateRole::Lead, .. }));
-    assert!(position(&actions, saves) < opens, "D3: before the gate opens");
+    assert!(
+        !actions[..opens].iter().any(saves),
+        "D3: the view is on disk since the vote, and no log is kept"
+    );
     assert_eq!(sent(&actions, 0), [&begins(1, 0, 2, 1)]);
     assert_eq!(prepares(&actions), [(3, 3)], "L10: a barrier, by whose quorum op 2 commits");
     assert_eq!(replica.status().commit, op(1));
@@ -155,7 +158,7 @@ fn a_follower_enters_when_the_leader_says_so_and_only_once() {
     assert_eq!(from(&mut replica, 0, 0, begins(1, 0, 2, 2)), [], "view 1 is not replica 0's");
     let actions = from(&mut replica, 0, 1, begins(1, 0, 2, 2));
     let opens = position(&actions, |action| matches!(action, Action::OpenGate { last_op: OpNumber(2), .. }));
-    assert!(position(&actions, saves) < opens);
+    assert!(!actions[..opens].iter().any(saves));
     assert_eq!(replica.status().applied, op(2));
     logs(&mut replica, 1, 3, "c");
     assert_eq!(from(&mut replica, 0, 1, begins(1, 0, 2, 2)), [], "P4: a copy does not install again");

@@ -48,7 +48,7 @@ fn changeable_leader() -> Replica {
     assert_eq!(drain(&mut replica), [Action::Freeze]);
     replica.on_frozen(0, 0);
     let actions = drain(&mut replica);
-    assert_eq!(sent(&actions, 1), [&PeerMessage::StartViewChange { view: CHANGEABLE }]);
+    assert_eq!(sent(&actions, 1), [&PeerMessage::StartViewChange { view: CHANGEABLE }; 2]);
     from(&mut replica, 0, 1, vote(0));
     assert!(replica.is_leading() && replica.view() == CHANGEABLE);
     // Whoever had no vote may have begun again since it was met.

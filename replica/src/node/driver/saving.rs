@@ -17,6 +17,8 @@ impl<M: StateMachine> Driver<M> {
     /// Writes what must be on disk before anything that follows; whether it is. A replica that holds in memory what the group may
     /// need waits for a disk that takes nothing.
     pub(super) fn save(&mut self, action: Action) -> Result<bool, DriverError> {
+        // What was said before need not wait for the disk.
+        self.endpoint.flush()?;
         let saved = match &action {
             Action::SaveState { view, last_normal_view } => self.storage.save_state(*view, *last_normal_view),
             Action::SavePast(past) => self.storage.save_past(past),
