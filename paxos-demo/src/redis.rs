@@ -49,6 +49,7 @@ pub mod wire;
 
 use std::io;
 use std::net::SocketAddr;
+use std::os::fd::AsFd;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
@@ -60,7 +61,7 @@ use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::timeout;
 
-use self::connection::Connection;
+use self::connection::{Connection, Socket};
 use self::doors::{Doors, Guest};
 use self::local::{Client, Shared};
 use self::pipeline::Pipeline;
@@ -189,7 +190,7 @@ async fn accept(
                 match guest {
                     Guest::Tcp(stream) => {
                         prepare(&stream);
-                        tokio::spawn(serve(stream, server, number, slot));
+                        tokio::spawn(serve(stream, Some(AsFd::as_fd), server, number, slot));
                     }
                     Guest::Tls(stream, certificate) => {
                         prepare(&stream);
@@ -197,11 +198,13 @@ async fn accept(
                         tokio::spawn(async move {
                             // Whoever does not encrypt, or says nothing, is no client.
                             if let Ok(Ok(stream)) = timeout(GREETING_TIME, greeting).await {
-                                serve(stream, server, number, slot).await;
+                                serve(stream, None, server, number, slot).await;
                             }
                         });
                     }
-                    Guest::Unix(stream) => drop(tokio::spawn(serve(stream, server, number, slot))),
+                    Guest::Unix(stream) => {
+                        drop(tokio::spawn(serve(stream, Some(AsFd::as_fd), server, number, slot)))
+                    }
                 }
             }
             Err(_) => {
@@ -254,8 +257,9 @@ struct Context {
     shared: Arc<Shared>,
 }
 
-async fn serve(
-    mut stream: impl AsyncRead + AsyncWrite + Unpin,
+async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
+    mut stream: S,
+    socket: Option<Socket<S>>,
     server: Context,
     number: u64,
     _slot: OwnedSemaphorePermit,
@@ -277,6 +281,6 @@ async fn serve(
     let client = Client::new(Arc::clone(&shared), number);
     // A client that goes away, whenever it does, is no error.
     let connection = Connection::new(stream, client, Pipeline::new(remote), budget);
-    let _ = connection.with_arguments_of(argument_bytes_max).serve().await;
+    let _ = connection.with_socket(socket).with_arguments_of(argument_bytes_max).serve().await;
     shared.clients.fetch_sub(1, Ordering::Relaxed);
 }

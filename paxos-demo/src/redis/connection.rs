@@ -4,6 +4,7 @@
 //! it: TCP makes it wait. What it may hold here is a small buffer for free, and a part of a common budget
 //! while it sends a longer request.
 
+mod dialogue;
 mod requests;
 
 use super::catalog::Entry;
@@ -14,6 +15,7 @@ use super::wire::{self, Excess, Progress, ProtocolError, Reply};
 use crate::store::Watched;
 use bytes::{Buf, BufMut, BytesMut};
 use std::io;
+use std::os::fd::BorrowedFd;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -49,9 +51,13 @@ pub fn budget(bytes: usize) -> Arc<Semaphore> {
     Arc::new(Semaphore::new(bytes / PERMIT_BYTES))
 }
 
+/// The socket of a stream whose bytes are those of the client, and that keeps none back.
+pub(super) type Socket<S> = fn(&S) -> BorrowedFd<'_>;
+
 /// A connection, over whatever carries its bytes.
 pub struct Connection<S = TcpStream> {
     stream: S,
+    socket: Option<Socket<S>>,
     client: Client,
     pipeline: Pipeline,
     budget: Arc<Semaphore>,
@@ -110,6 +116,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     pub fn new(stream: S, client: Client, pipeline: Pipeline, budget: Arc<Semaphore>) -> Self {
         Self {
             stream,
+            socket: None,
             client,
             pipeline,
             budget,
@@ -133,6 +140,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         Self { progress: Progress::of_arguments(bytes_max), ..self }
     }
 
+    /// Lets it read without the runtime.
+    pub(super) fn with_socket(self, socket: Option<Socket<S>>) -> Self {
+        Self { socket, ..self }
+    }
+
     /// Serves the client until one of both ends it.
     pub async fn serve(&mut self) -> io::Result<()> {
         loop {
@@ -152,6 +164,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             let room = self.room - self.input.len();
             // What was sent ahead should come in one piece.
             self.input.reserve(room.min(INPUT_BYTES));
+            if self.look_for_request().await {
+                continue;
+            }
             let mut input = (&mut self.input).limit(room);
             let read = self.stream.read_buf(&mut input);
             let read = match self.deadline {

@@ -231,6 +231,11 @@ impl Pipeline {
         self.remote.holds_room()
     }
 
+    /// [`Remote::look_time`].
+    pub(super) fn look_time(&self) -> Option<std::time::Duration> {
+        self.remote.look_time()
+    }
+
     /// All replies were written.
     pub fn written(&mut self) {
         self.remote.release();

@@ -107,6 +107,11 @@ impl Remote {
         self.permit.is_some()
     }
 
+    /// How long to look out for the next request, if this client has a leader in this process to itself.
+    pub(super) fn look_time(&self) -> Option<Duration> {
+        self.near.as_ref().filter(|(member, _)| *member == self.session.target())?.1.look_time()
+    }
+
     /// The last result was handed on: others may have its memory.
     pub fn release(&mut self) {
         self.permit = None;

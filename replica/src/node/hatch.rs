@@ -205,6 +205,12 @@ impl Place {
         Some(reply)
     }
 
+    /// How long such a client may look out for more to ask, unless somebody else has asked since.
+    pub fn look_time(&self) -> Option<Duration> {
+        let is_alone = self.in_a_row >= ALONE_AFTER && self.hatch.0.sent.load(Ordering::Relaxed) == self.last;
+        Some(self.hatch.look_time()).filter(|time| is_alone && !time.is_zero())
+    }
+
     /// The payload of the next reply. One may still come that was for whoever had this place before.
     pub async fn receive(&mut self) -> Vec<u8> {
         match self.replies.recv().await {
