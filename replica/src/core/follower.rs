@@ -231,15 +231,8 @@ impl<M: StateMachine> Replica<M> {
     pub(super) fn catch_up(&mut self, op: OpNumber, snapshot: Bytes) {
         let short = self.planted(Plant::P5) && op > self.applied;
         if op > self.log.last_op() || short {
-            match self.restore(op, &snapshot) {
-                Ok(service) => {
-                    self.service = service;
-                    self.note_electorate();
-                    self.note_places();
-                    (self.applied, self.commit) = (op, op);
-                    self.log.reset(op);
-                    self.counters.catch_ups += 1;
-                }
+            match self.take_fetched(op, &snapshot) {
+                Ok(()) => self.counters.catch_ups += 1,
                 // Its log is as it was: the gap shows again, and the leader is asked again.
                 Err(Refused::Again) => return self.open_gate(GateRole::Follow),
                 Err(Refused::Stopped) => return,

@@ -1,7 +1,7 @@
 //! A new log takes the place of the old one, in one step (U6).
 
 use super::fetch::Fetched;
-use super::{Action, Fatal, News, Replica, Role, Stored};
+use super::{Action, Fatal, News, Replica, Role, StartError, Stored};
 use crate::core::plant::Plant;
 use crate::core::service::Service;
 use crate::machine::StateMachine;
@@ -28,16 +28,8 @@ impl<M: StateMachine> Replica<M> {
         let Fetched { keep, snapshot, entries } = fetched;
         assert!(keep >= self.commit, "what is committed is never given up");
         if let Some((op, bytes)) = &snapshot {
-            match self.restore(*op, bytes) {
-                Ok(service) => {
-                    self.service = service;
-                    self.note_electorate();
-                    self.note_places();
-                    self.diverged = None;
-                    self.applied = *op;
-                    self.commit = self.commit.max(*op);
-                    self.log.reset(*op);
-                }
+            match self.take_fetched(*op, bytes) {
+                Ok(()) => {}
                 Err(Refused::Again) => {
                     match &mut self.role {
                         Role::ViewChange(change) => change.start = None,
@@ -82,16 +74,33 @@ impl<M: StateMachine> Replica<M> {
         true
     }
 
-    /// The state after `op`, from its snapshot.
-    pub(super) fn restore(&mut self, op: OpNumber, bytes: &Bytes) -> Result<Service<M>, Refused> {
-        let reason = match Service::restore_into(self.machines.make(), bytes, self.config.client_sessions_max)
-        {
-            Ok((service, restored)) if restored == op && op > self.applied => {
+    /// The one way in for a state, be it from the own disk or from a member: its snapshot takes the place of all up to `op`, and of
+    /// the log.
+    pub(super) fn take_state(&mut self, op: OpNumber, bytes: &Bytes) -> Result<(), StartError> {
+        let (service, restored) =
+            Service::restore_into(self.machines.make(), bytes, self.config.client_sessions_max)?;
+        if restored != op {
+            return Err(StartError::Misnamed(restored));
+        }
+        self.service = service;
+        self.note_electorate();
+        self.note_places();
+        self.diverged = None;
+        (self.applied, self.commit) = (op, self.commit.max(op));
+        self.log.reset(op);
+        Ok(())
+    }
+
+    /// The same for one from a member, which may be asked for again.
+    pub(super) fn take_fetched(&mut self, op: OpNumber, bytes: &Bytes) -> Result<(), Refused> {
+        let reason = match (op > self.applied).then(|| self.take_state(op, bytes)) {
+            Some(Ok(())) => {
                 self.bad_snapshots = 0;
-                return Ok(service);
+                return Ok(());
             }
-            Ok((_, restored)) => format!("it ends at op {restored}, not {op}"),
-            Err(error) => error.to_string(),
+            Some(Err(StartError::Snapshot(error))) => error.to_string(),
+            Some(Err(_)) => format!("it does not end at op {op}, as it is said to"),
+            None => format!("it ends at op {op}, which is applied already"),
         };
         self.counters.snapshots_refused += 1;
         self.bad_snapshots += 1;

@@ -161,15 +161,7 @@ impl<M: StateMachine> Replica<M> {
                 (self.view, self.last_normal_view) = (self.config.past.recovers_in(view), last_normal_view);
                 self.inherit_vow();
                 if let Some((op, bytes)) = snapshot {
-                    let (service, restored) =
-                        Service::restore_into(self.machines.make(), &bytes, self.config.client_sessions_max)?;
-                    if restored != op {
-                        return Err(StartError::Misnamed(restored));
-                    }
-                    self.service = service;
-                    self.note_places();
-                    (self.applied, self.commit) = (op, op);
-                    self.log.reset(op);
+                    self.take_state(op, &bytes)?;
                 }
                 // Storage forgets whole files: some of what it still has may be in the snapshot.
                 let first = self.log.last_op();
