@@ -20,6 +20,9 @@ const SESSIONS: usize = 512;
 /// Between two looks at the replicas, and how long each waits for them.
 const LOOK: Duration = Duration::from_millis(100);
 
+/// Enough to know the full rate.
+const FULL_MAX: Duration = Duration::from_secs(10);
+
 pub(super) struct HalfLoad<'a> {
     load: Load,
     stop: &'a Stop,
@@ -32,7 +35,7 @@ pub(super) struct Window<'a, 'b> {
 }
 
 impl<'a> HalfLoad<'a> {
-    /// Measures the full rate of a group, for so long.
+    /// Measures the full rate of a group, for so long at most.
     pub fn find(
         cluster: &mut Cluster,
         clients: usize,
@@ -43,7 +46,7 @@ impl<'a> HalfLoad<'a> {
         let load =
             Load { clients, payload_bytes: 64, rate: None, reads: None, apart: false, together: clients };
         let mut half = Self { load, stop, progress };
-        let full = half.undisturbed(cluster, length)?;
+        let full = half.undisturbed(cluster, length.min(FULL_MAX))?;
         let rate = Some(full.requests as f64 / full.seconds / 2.0);
         Ok(Self { load: Load { clients: SESSIONS.max(clients), rate, ..load }, ..half })
     }

@@ -26,6 +26,7 @@ pub use self::stream::SnapshotStream;
 use crate::core::Electorate;
 use crate::core::client_table::{ClientTable, Sessions};
 use crate::core::large::{COMMAND_BYTES_MAX, Partial};
+use crate::courtesy::Courtesy;
 use crate::digest::{Chain, Digest};
 use crate::machine::{At, Image, RestoreError, StateMachine};
 use crate::wire::place::Places;
@@ -359,11 +360,11 @@ pub(crate) fn decode<M: StateMachine>(
     machine.advance(At::new(header.op.get(), clock_ms));
     if format == COUNTED {
         let count = header.image.get().to_le_bytes();
-        machine.restore(image_version, &mut (&count[..]).chain(&mut rest))?;
+        machine.restore(image_version, &mut Courtesy::default().read((&count[..]).chain(&mut rest)))?;
     } else {
         let length = usize::try_from(header.image.get()).unwrap_or(usize::MAX);
         let (mut image, behind) = rest.split_at_checked(length).ok_or(SnapshotError::Truncated("state"))?;
-        machine.restore(image_version, &mut image)?;
+        machine.restore(image_version, &mut Courtesy::default().read(&mut image))?;
         if !image.is_empty() {
             return Err(SnapshotError::Inconsistent("the machine left some of its state unread"));
         }

@@ -46,6 +46,7 @@ use super::reception::Reception;
 use crate::client::session;
 use crate::core::plant::{Plant, Plants};
 use crate::core::{About, Fatal, Replica};
+use crate::courtesy::Courtesy;
 use crate::machine::StateMachine;
 use crate::node::key_file::reload::KeySource;
 use crate::node::process::Leaving;
@@ -94,6 +95,8 @@ pub struct Driver<M> {
     /// L5: a quarter of the resend time.
     scan_interval: Duration,
     quiet: u32,
+    /// How often the CPU was [offered](crate::courtesy).
+    offers: u64,
     /// Last ops of the rounds that were queued since the last send.
     broadcast: Vec<OpNumber>,
     storage: Box<dyn Storage>,
@@ -141,6 +144,7 @@ impl<M: StateMachine> Driver<M> {
             scan_interval: Duration::from_nanos(config.resend_ns / 4),
             replica,
             quiet: 0,
+            offers: 0,
             to_all_at: 0,
             broadcast: Vec::new(),
             storage,
@@ -351,8 +355,14 @@ impl<M: StateMachine> Driver<M> {
     /// Hands the replica what the kernel has done, and so many datagrams at most.
     fn take_events(&mut self, now: u64, datagrams: usize) -> Result<usize, DriverError> {
         let Self { endpoint, replica, inbox, storage, .. } = self;
+        let kernel_acks = endpoint.logs_in_kernel() && (!replica.config().durable || endpoint.keeps_log());
+        let mut courtesy = (kernel_acks && !replica.is_leading()).then(Courtesy::default);
         let mut taking = Taking { replica, storage: &mut **storage, inbox, now, kept: Ok(()) };
-        let polled = endpoint.elec_poll_message(datagrams, &mut |event| taking.take(&event));
+        let polled = endpoint.elec_poll_message(datagrams, &mut |event| match &mut courtesy {
+            Some(courtesy) => taking.take_in_steps(&event, courtesy),
+            None => taking.take(&event),
+        });
+        self.offers += courtesy.map_or(0, |courtesy| courtesy.offers);
         taking.kept?;
         Ok(polled?)
     }

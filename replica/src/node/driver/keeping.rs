@@ -1,12 +1,17 @@
 //! Durability `process`: what outlives this process, and what an orderly end leaves behind.
 
+use electrode::types::OpNumber;
 use electrode::{Event, Keeping};
 
 use super::inbox::Inbox;
 use super::{Driver, DriverError};
 use crate::core::Replica;
+use crate::courtesy::Courtesy;
 use crate::machine::StateMachine;
 use crate::storage::{KernelLog, Storage, StorageError};
+
+/// Ops that are applied between two looks at the clock.
+const STEP_OPS: u64 = 16;
 
 /// Takes what an endpoint hands over. A failure to keep it ends the replica.
 pub(super) struct Taking<'a, M> {
@@ -23,6 +28,22 @@ impl<M: StateMachine> Taking<'_, M> {
             Event::Keep(keeping) => self.kept = self.keep(keeping),
             event => self.inbox.take(self.replica, self.now, event),
         }
+    }
+
+    /// The same where nobody waits for it. One commit number may stand for thousands of ops: they are applied a few at a time.
+    pub fn take_in_steps(&mut self, event: &Event<'_>, courtesy: &mut Courtesy) {
+        if let Event::Commit { view, commit } = *event {
+            while let step = OpNumber(self.replica.applied().0 + STEP_OPS)
+                && step < commit
+            {
+                self.take(&Event::Commit { view, commit: step });
+                if self.replica.applied() < step {
+                    break;
+                }
+                courtesy.after_step();
+            }
+        }
+        self.take(event);
     }
 
     /// Writes what the kernel forgets, or others hear of, after this.
