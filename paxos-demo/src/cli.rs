@@ -23,6 +23,7 @@ pub mod privileges;
 mod proof;
 pub(crate) mod reach;
 mod rejoin;
+mod reload;
 mod replica;
 mod rescue;
 mod restore;
@@ -55,6 +56,7 @@ pub use member::{MemberArgs, MemberError, MemberRequestArgs};
 pub use plot::PlotArgs;
 pub use reach::ReachError;
 pub use rejoin::{RegroupArgs, RejoinArgs};
+pub use reload::{ReloadArgs, ReloadError};
 pub use replica::ReplicaArgs;
 pub use rescue::RescueError;
 pub use restore::{RestoreArgs, RestoreError};
@@ -95,6 +97,8 @@ pub enum Command {
     Client(ClientArgs),
     /// Stop the replica that runs on this machine, unless that would lose data.
     Stop(StopArgs),
+    /// Have the replicas of this machine take over a changed cluster.toml or key file.
+    Reload(ReloadArgs),
     /// Keep a whole group up on this machine until Ctrl-C.
     Cluster(ClusterArgs),
     /// Change who votes in a running group, or say who does.

@@ -8,7 +8,7 @@ use crate::cli::stop::Stop;
 use crate::cli::{
     ClientArgs, ClientRequestArgs, ClusterArgs, Command, EXIT_DONE, EXIT_FAILED, KeyArgs, StopError,
 };
-use crate::cli::{adopt, backup, check, get, log, member, reach, restore, status, stop_replica};
+use crate::cli::{adopt, backup, check, get, log, member, reach, reload, restore, status, stop_replica};
 use crate::lab::cluster::{ClusterError, supervise};
 use crate::lab::{load, regroup, rejoin};
 use crate::store::client::{Client, ClientError};
@@ -27,6 +27,9 @@ pub enum CommandError {
     /// `stop`.
     #[error(transparent)]
     Stop(#[from] StopError),
+    /// `reload`.
+    #[error(transparent)]
+    Reload(#[from] reload::ReloadError),
     /// `check`.
     #[error(transparent)]
     Check(#[from] check::CheckError),
@@ -112,6 +115,7 @@ pub fn run(command: Command) -> Result<u8, CommandError> {
         Command::Check(args) => check::check(&args)?,
         Command::Client(args) => return client(&args),
         Command::Stop(args) => stop_replica::stop(&args)?,
+        Command::Reload(args) => return Ok(reload::reload(&args)?),
         Command::Key(args) => key(&args)?,
         Command::Member(args) => member::run(&args)?,
         Command::Backup(args) => backup::backup(&args)?,

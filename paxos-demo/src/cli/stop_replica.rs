@@ -82,7 +82,7 @@ pub enum StopError {
     /// Another program, to which signals may mean something else.
     #[error(
         "process {pid} is replica {id}, but no `paxos-demo replica`, and what a signal means to another program is not known \
-         here: stop it in its own way"
+         here: do it in that program's own way"
     )]
     Foreign {
         /// Its index.

@@ -37,6 +37,7 @@ use self::inbox::Inbox;
 pub use self::inbox::Observer;
 use self::keeping::Taking;
 use self::reading::Slept;
+use self::renewal::Renewals;
 use self::repeats::Told;
 use self::saving::Saving;
 use self::tick::{FollowerLoad, until_turn};
@@ -112,6 +113,7 @@ pub struct Driver<M> {
     monitor: Monitor,
     keys: Option<KeySource>,
     settings: Option<Box<SettingsSource>>,
+    renewals: Renewals,
     leaving: Arc<Mutex<Leaving>>,
 }
 
@@ -159,6 +161,7 @@ impl<M: StateMachine> Driver<M> {
             monitor: Monitor::default(),
             keys: None,
             settings: None,
+            renewals: Renewals::default(),
             leaving: Arc::default(),
         })
     }

@@ -34,6 +34,20 @@ pub enum Leaving {
     Now,
 }
 
+/// What came of reading cluster.toml and key file again.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Reloads {
+    /// How often that was done in this life.
+    pub count: u32,
+    /// The last time a file was refused.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub refused: bool,
+    /// What has changed, or why not: for a few seconds, and if the datagram has room.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub said: String,
+}
+
 /// The process around a replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -62,7 +76,10 @@ pub struct Node {
     /// Ids of the keys in use; none without authentication.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub keys: Option<KeyIds>,
-    /// System calls made since the start to send, to receive and to wait.
+    /// None where the files are not read again.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub reloads: Option<Reloads>,
+    /// System calls made since the start to send, to receive, to wait and to let others have the CPU.
     pub syscalls: u64,
     /// Kernel verdicts by name, those that occurred; empty without eBPF.
     pub verdicts: BTreeMap<String, u64>,
@@ -156,6 +173,10 @@ impl NodeStatus {
             })
             .or_else(|| {
                 self.node.verdicts.clear();
+                encode(&self)
+            })
+            .or_else(|| {
+                self.node.reloads.as_mut()?.said.clear();
                 encode(&self)
             })
     }

@@ -28,6 +28,7 @@ pub fn names() {
         leaving: Default::default(),
         cut_off: false,
         narrow: Vec::new(),
+        reloads: None,
         is_short: false,
         pid,
         incarnation,

@@ -27,10 +27,21 @@ impl<M: StateMachine> Driver<M> {
         let leaving = *self.leaving.lock().unwrap_or_else(PoisonError::into_inner);
         let replica = self.replica.status();
         let cut_off = self.replica.is_cut_off();
+        let syscalls = node.syscalls + self.offers;
+        let reloads = self.reloads();
         let narrow = self.inbox.ways.narrow().iter().collect();
         Ok(NodeStatus {
             replica,
-            node: Node { incarnation: self.incarnation, keys, leaving, cut_off, narrow, ..node },
+            node: Node {
+                incarnation: self.incarnation,
+                keys,
+                leaving,
+                cut_off,
+                narrow,
+                reloads,
+                syscalls,
+                ..node
+            },
         })
     }
 

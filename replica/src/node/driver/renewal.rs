@@ -7,7 +7,21 @@ use crate::core::About;
 use crate::machine::StateMachine;
 use crate::node::key_file::reload::KeySource;
 use crate::node::opening::pace;
+use crate::node::process::Reloads;
 use crate::node::settings::SettingsSource;
+
+/// For so long a status has the words of the last time that the files were read, and so many of their characters.
+const SAID_NS: u64 = 3_000_000_000;
+const SAID_CHARS: usize = 400;
+
+/// What came of reading the files again, for whoever asked for it.
+#[derive(Debug, Default)]
+pub(super) struct Renewals {
+    last: Reloads,
+    at: u64,
+    /// Of the key file, until cluster.toml is read, too.
+    keys: Option<Result<String, String>>,
+}
 
 impl<M: StateMachine> Driver<M> {
     /// Says where the endpoint's keys came from: they are read again on SIGHUP.
@@ -25,15 +39,31 @@ impl<M: StateMachine> Driver<M> {
 
     /// A file that is refused is no reason to stop: the group goes on with what it has.
     pub(super) fn renew(&mut self) {
-        match self.keys.as_mut().and_then(|keys| keys.renew(&mut self.endpoint)) {
-            Some(Ok(news)) => self.inbox.events.say(About::default(), &news),
-            // Each time: somebody has just asked for it.
-            Some(Err(warning)) => self.inbox.events.warn_anew(About::default(), &warning, 0),
-            None => {}
-        }
+        self.renew_keys();
         if let Some(mut settings) = self.settings.take() {
             self.renew_settings(&mut settings);
             self.settings = Some(settings);
+        }
+    }
+
+    pub(super) fn reloads(&self) -> Option<Reloads> {
+        let Renewals { last, at, .. } = &self.renewals;
+        let chars = if self.endpoint.now_ns() < at + SAID_NS { SAID_CHARS } else { 0 };
+        self.settings.as_ref().map(|_| Reloads { said: last.said.chars().take(chars).collect(), ..*last })
+    }
+
+    fn renew_keys(&mut self) {
+        if let Some(outcome) = self.keys.as_mut().and_then(|keys| keys.renew(&mut self.endpoint)) {
+            self.tell_outcome(&outcome);
+            self.renewals.keys = Some(outcome);
+        }
+    }
+
+    fn tell_outcome(&mut self, outcome: &Result<String, String>) {
+        match outcome {
+            Ok(news) => self.inbox.events.say(About::default(), news),
+            // Each time: somebody has just asked for it.
+            Err(warning) => self.inbox.events.warn_anew(About::default(), warning, 0),
         }
     }
 
@@ -47,8 +77,10 @@ impl<M: StateMachine> Driver<M> {
             }
             return;
         }
-        match settings.renew(me, &mut |listed| self.locate(listed)) {
-            Ok(None) => {}
+        // The signal may have come a moment ago.
+        self.renew_keys();
+        let outcome = match settings.renew(me, &mut |listed| self.locate(listed)) {
+            Ok(None) => return,
             Ok(Some((group, changes))) => {
                 self.endpoint.set_busy_poll(Duration::from_micros(group.timeouts.busy_poll_us));
                 self.replica.set_pace(|config| pace(config, group));
@@ -61,15 +93,16 @@ impl<M: StateMachine> Driver<M> {
                 self.scan_interval = Duration::from_nanos(self.replica.config().resend_ns / 4);
                 let changes =
                     if changes.is_empty() { "nothing has changed".into() } else { changes.join(", ") };
-                self.inbox.events.say(About::default(), &format!("cluster.toml was read again: {changes}"));
+                Ok(format!("cluster.toml was read again: {changes}"))
             }
-            Err(refused) => {
-                self.inbox.events.warn_anew(
-                    About::default(),
-                    &format!("{refused}. All settings stay as they were"),
-                    0,
-                );
-            }
-        }
+            Err(refused) => Err(format!("{refused}. All settings stay as they were")),
+        };
+        self.tell_outcome(&outcome);
+        let outcomes: Vec<_> = std::iter::once(outcome).chain(self.renewals.keys.take()).collect();
+        let said: Vec<_> = outcomes.iter().map(|(Ok(text) | Err(text))| text.as_str()).collect();
+        let (count, refused) =
+            (self.renewals.last.count.wrapping_add(1), outcomes.iter().any(Result::is_err));
+        self.renewals.last = Reloads { count, refused, said: said.join("; ") };
+        self.renewals.at = self.endpoint.now_ns();
     }
 }

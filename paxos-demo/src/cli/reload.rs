@@ -1,0 +1,112 @@
+//! `paxos-demo reload`: has the replicas of this machine read their files again, and tells what came of it.
+
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use rustix::process::Signal;
+
+use super::commands::{CommandError, system};
+use super::moment::ANSWER_TIMEOUT;
+use super::proof::Proven;
+use super::serve::ServeError;
+use super::{EXIT_DONE, EXIT_FAILED, StopError, reach};
+use crate::store::client::Client;
+use crate::store::session::Group;
+use electrode_replica::node::config::ClusterConfig;
+use electrode_replica::node::process::{Node, Reloads};
+
+/// A replica may have to look hosts up first.
+const PATIENCE: Duration = Duration::from_secs(10);
+/// Between two questions.
+const PAUSE: Duration = Duration::from_millis(20);
+
+/// Options of `reload`.
+#[derive(Debug, Args)]
+pub struct ReloadArgs {
+    /// The group's cluster.toml, as changed. Each replica reads the file that it was started with.
+    #[arg(long, value_name = "FILE", default_value = "cluster.toml")]
+    pub config: PathBuf,
+    /// Only this replica, not all that run on this machine.
+    #[arg(long)]
+    pub id: Option<u8>,
+    /// Network namespace from which the group is reached.
+    #[arg(long, value_name = "PATH")]
+    pub netns: Option<PathBuf>,
+}
+
+/// Why a replica was not asked to read its files, or did not say that it has.
+#[derive(Debug, thiserror::Error)]
+pub enum ReloadError {
+    /// There is nobody to ask.
+    #[error(
+        "{0} on this machine answers. Run this command on a replica's host. If it runs here, the file differs in what cannot change \
+         while a group runs, such as `group`, `durability` or who founded it: put that back"
+    )]
+    Nobody(String),
+    /// SIGHUP would end it.
+    #[error(
+        "replica {0} runs a release that does not say whether it can read its files again: restart it instead"
+    )]
+    Unable(usize),
+    /// It was asked.
+    #[error("replica {0} has not read its files within {s} s: what it writes says why", s = PATIENCE.as_secs())]
+    Late(usize),
+}
+
+/// Returns the exit code once each has said what it did.
+pub(super) fn reload(args: &ReloadArgs) -> Result<u8, CommandError> {
+    let config = ClusterConfig::load(&args.config)?;
+    reach::enter(args.netns.as_deref(), &args.config, &config)?;
+    let config = reach::as_it_is(&config);
+    let members = config.replicas.len();
+    if let Some(id) = args.id.filter(|id| usize::from(*id) >= members) {
+        return Err(ServeError::NoSuchReplica { id, config: args.config.clone(), members }.into());
+    }
+    let mut client = Client::open(Group::with_key_of(&config)?).map_err(system("open a socket"))?;
+    let statuses = client.statuses(ANSWER_TIMEOUT).map_err(system("ask for status"))?;
+
+    // All are checked before any is asked.
+    let (mut here, mut others) = (Vec::new(), Vec::new());
+    for id in (0..members).filter(|id| args.id.is_none_or(|only| usize::from(only) == *id)) {
+        match statuses[id].as_ref().map(|status| (Proven::find(&config, id, &status.node), &status.node)) {
+            None | Some((Err(StopError::Elsewhere { .. }), _)) => others.push(id.to_string()),
+            Some((process, node)) => {
+                let count = node.reloads.as_ref().ok_or(ReloadError::Unable(id))?.count;
+                here.push((id, process?, count));
+            }
+        }
+    }
+    if here.is_empty() {
+        let who = args.id.map_or_else(|| "no replica".into(), |id| format!("no replica {id}"));
+        return Err(ReloadError::Nobody(who).into());
+    }
+    let mut code = EXIT_DONE;
+    for (id, process, count) in here {
+        process.signal(Signal::HUP).map_err(system("signal the replica"))?;
+        let Reloads { refused, said, .. } = await_reload(&mut client, id, count)?;
+        let said = if said.is_empty() { "what it writes has the details" } else { &said };
+        if refused {
+            eprintln!("error: replica {id} refuses: {said}");
+            code = EXIT_FAILED;
+        } else {
+            println!("Replica {id}: {said}");
+        }
+    }
+    if !others.is_empty() {
+        println!("Elsewhere or silent, and not asked: {}. Each needs the same file.", others.join(", "));
+    }
+    Ok(code)
+}
+
+fn await_reload(client: &mut Client, id: usize, before: u32) -> Result<Reloads, CommandError> {
+    let deadline = Instant::now() + PATIENCE;
+    while Instant::now() < deadline {
+        let status = client.statuses(10 * PAUSE).map_err(system("ask for status"))?.swap_remove(id);
+        match status.map(|status| status.node) {
+            Some(Node { reloads: Some(reloads), .. }) if reloads.count != before => return Ok(reloads),
+            _ => std::thread::sleep(PAUSE),
+        }
+    }
+    Err(ReloadError::Late(id).into())
+}
