@@ -102,16 +102,21 @@ impl Log {
         self.entries.range(self.index_of(op)..)
     }
 
-    /// Index of the first batch that ends at or after `op`. Batches of one op, or of about equal size, make
-    /// the guess right or nearly so; the bisection is for all others.
+    /// Index of the first batch that ends at or after `op`. It is looked for from the end: most ops that are asked for are recent, and
+    /// the rest of a long log is in no cache.
     fn index_of(&self, op: OpNumber) -> usize {
-        let from_front = op.0.saturating_sub(self.first_op().0);
-        if let Ok(guess) = usize::try_from(from_front)
-            && self.entries.get(guess).is_some_and(|entry| entry.first <= op && op <= entry.last)
-        {
-            return guess;
+        // Each batch has an op at least, so it is no further back than this; with batches of one op it is there.
+        let behind = usize::try_from(self.last_op.0.saturating_sub(op.0)).unwrap_or(usize::MAX);
+        let (mut low, mut high) =
+            (self.entries.len().saturating_sub(behind.saturating_add(1)), self.entries.len());
+        if self.entries.get(low).is_none_or(|entry| entry.last >= op) {
+            return low;
         }
-        self.entries.partition_point(|entry| entry.last < op)
+        while low < high {
+            let middle = low.midpoint(high);
+            if self.entries[middle].last < op { low = middle + 1 } else { high = middle }
+        }
+        low
     }
 
     /// Forgets all batches that end at or before `op`.
