@@ -1,6 +1,7 @@
 //! `paxos-demo simulate`.
 
 use std::num::NonZero;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc;
 use std::thread;
@@ -10,7 +11,7 @@ use clap::ValueEnum;
 use indicatif::{ProgressBar, ProgressStyle};
 
 use super::check::Coverage;
-use super::run::{Outcome, Setting, run_seed};
+use super::run::{Outcome, Setting, panic_message, run_seed};
 use super::whole::Programs;
 use crate::cli::{EXIT_DONE, EXIT_FAILED, EXIT_USAGE, SimulateArgs};
 use electrode_replica::core::plant::{Plant, UnknownPlant};
@@ -165,7 +166,12 @@ pub(super) fn run_seeds(first: u64, seeds: u64, setting: &Setting, threads: Opti
                     if seed >= stop_at.load(Ordering::Relaxed) {
                         return;
                     }
-                    let outcome = run_seed(seed, setting);
+                    let outcome =
+                        catch_unwind(AssertUnwindSafe(|| run_seed(seed, setting))).unwrap_or_else(|panic| {
+                            eprintln!("seed {seed}: the simulation itself fails: {}", panic_message(&*panic));
+                            stop_at.fetch_min(seed, Ordering::Relaxed);
+                            resume_unwind(panic)
+                        });
                     if outcome.violation.is_some() {
                         stop_at.fetch_min(seed, Ordering::Relaxed);
                     }

@@ -51,6 +51,15 @@ enum Writing {
     State(Box<Snapshot>),
 }
 
+impl Writing {
+    fn op(&self) -> OpNumber {
+        match self {
+            Self::Encoded(op, _) => *op,
+            Self::State(snapshot) => snapshot.op(),
+        }
+    }
+}
+
 impl Disk {
     /// What a replica had in a group of the same name: another history, with members that began at other times.
     pub(super) fn of_the_past(node: usize, members: usize) -> Self {
@@ -201,6 +210,8 @@ impl SimStorage {
         effect(&self.shared, self.node, "storing a snapshot");
         self.has_room("storing a snapshot")?;
         let mut world = lock(&self.shared);
+        // It may outlive a process that has told nobody else of this commit.
+        world.takes_for_committed(self.node, snapshot.op());
         world.nodes[self.node].disk.writing = Some(snapshot);
         world.begin_sync(self.node);
         Ok(())

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use electrode::config::{Acks, EndpointConfig};
 use electrode::simulation::{Clock, EndpointPlants, FastPath};
-use electrode::types::{ReplicaId, View};
+use electrode::types::{OpNumber, ReplicaId, View};
 use electrode::{Endpoint, Event};
 
 use super::bytecode;
@@ -421,10 +421,14 @@ impl World {
     /// What a replica shows after each step.
     fn stepped(&mut self, node: usize, replica: &Replica) {
         let commit = replica.commit();
+        self.trace.mix(&[node as u64, commit.0, replica.applied().0]);
+        self.takes_for_committed(node, commit);
+    }
+
+    pub(super) fn takes_for_committed(&mut self, node: usize, op: OpNumber) {
         let durable = self.nodes[node].disk.durable;
         let leads = self.checker.has_led(node).then_some(durable);
-        let checked = self.checker.commits(node, commit, leads);
-        self.trace.mix(&[node as u64, commit.0, replica.applied().0]);
+        let checked = self.checker.commits(node, op, leads);
         self.violate(checked);
     }
 
