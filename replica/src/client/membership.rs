@@ -22,6 +22,8 @@ const STEP: Duration = Duration::from_millis(10);
 const PATIENCE: Duration = Duration::from_secs(2);
 /// How long a list waits for the rest, once one member has answered.
 const STRAGGLERS: Duration = Duration::from_millis(200);
+/// Progress that differs in its numbers only is told so often.
+const AGAIN: Duration = Duration::from_secs(1);
 
 /// Why members were not changed.
 #[derive(Debug, thiserror::Error)]
@@ -186,6 +188,7 @@ impl Membership {
         let (since, mut waits, mut is_silent) = (Instant::now(), None, false);
         let timeout = if self.only_tries { self.timeout.min(2 * PATIENCE) } else { self.timeout };
         let mut roll = Roll::new(&self.group);
+        let mut told_at = Instant::now();
         while since.elapsed() < timeout {
             let mut answer = None;
             // Only who leads does anything about it, and the others know where that one is.
@@ -199,7 +202,16 @@ impl Membership {
                 Some((Standing::Done, _)) => return Ok(Change::Done),
                 Some((Standing::Possible, _)) => return Ok(Change::Possible),
                 Some((Standing::Refused, text)) => return Err(MembershipError::Refused(text)),
-                Some((_, text)) if waits.as_ref() != Some(&text) => (self.tell)(waits.insert(text)),
+                Some((_, text)) if waits.as_ref() != Some(&text) => {
+                    let words = |text: &str| text.replace(|c: char| c.is_ascii_digit(), "");
+                    if waits.as_deref().is_none_or(|before| words(before) != words(&text))
+                        || told_at.elapsed() > AGAIN
+                    {
+                        (self.tell)(&text);
+                        told_at = Instant::now();
+                    }
+                    waits = Some(text);
+                }
                 None if waits.is_none() && since.elapsed() > PATIENCE && !is_silent => {
                     is_silent = true;
                     (self.tell)("no replica that leads answers yet");

@@ -55,9 +55,11 @@ pub(super) struct Leader {
     pub(super) rounds: VecDeque<(OpNumber, u64)>,
     /// Since when ops wait for a quorum and none of them got it; not at all if none waits.
     stuck_since: u64,
-    /// When a member was last given what it misses: a quorum may depend on that, however long it takes.
+    /// When a member was last given what it misses, or will have saved it: a quorum may depend on that, however long it takes.
     pub(super) helped_at: u64,
     pub(super) contact: Contact,
+    /// Who is to vote, and since when the others are asked whether they are there.
+    pub(super) roll_call: Option<(ReplicaSet, u64)>,
     /// Last op that has its quorum; what of it is committed depends on the own log, too (L4).
     pub(super) quorum: OpNumber,
     pub(super) resender: Resender,
@@ -92,6 +94,7 @@ impl Leader {
             stuck_since: NEVER,
             helped_at: 0,
             contact: Contact::new(now, config),
+            roll_call: None,
             quorum: OpNumber(0),
             resender: Resender::new(config, last_op),
             notice_at: NEVER,

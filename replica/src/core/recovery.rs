@@ -4,7 +4,7 @@
 //! leader of a view at least as high had when it answered, it votes for nothing, acknowledges nothing and
 //! answers nothing (U5, B3). The nonce ties answers to this attempt: they were all given after it began.
 
-use super::electorate::{Electorate, leader_of};
+use super::electorate::{CHANGEABLE, Electorate, leader_of};
 use super::fetch::Fetch;
 use super::{Action, Departure, Fatal, GateRole, Intent, NEVER, News, Replica, ReplicaConfig, Role};
 use crate::machine::StateMachine;
@@ -134,6 +134,10 @@ impl<M: StateMachine> Replica<M> {
             // D4: below what it promised, or in the view that it led, nobody could ever answer it.
             let view = self.view_from(self.view.next().max(view), Some(from));
             return self.freeze_for(Intent::ChangeView { view, why: Departure::Restart });
+        }
+        if self.view >= CHANGEABLE {
+            // Whose answers count: it was said with the Welcome, and may be lost.
+            self.outbox.send(from, self.word_on_voters());
         }
         self.outbox.send(from, PeerMessage::RecoveryResponse { nonce, view: self.view, start });
     }

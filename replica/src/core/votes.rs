@@ -54,6 +54,9 @@ pub enum Waits {
     /// A new leader hears who has what.
     #[error("a new leader looks who is there")]
     Others,
+    /// Who was heard a moment ago may be gone.
+    #[error("the others are asked whether they are there")]
+    RollCall,
     /// The leader itself gives its vote back.
     #[error("replica {0} leads, and gives that away first")]
     Successor(ReplicaId),
@@ -173,14 +176,43 @@ impl<M: StateMachine> Replica<M> {
                 VoteChange::Refused(obstacle)
             };
         }
+        if !only_tries && let Some(waits) = self.waits_for(member, votes, is_committed) {
+            return VoteChange::UnderWay(waits);
+        }
+        if !self.call_roll(voters) {
+            return VoteChange::UnderWay(Waits::RollCall);
+        }
         if only_tries {
             return VoteChange::Possible;
         }
-        if let Some(waits) = self.waits_for(member, votes, is_committed) {
-            return VoteChange::UnderWay(waits);
+        if member == self.config.me && !votes {
+            self.leave_when_drained();
+            return VoteChange::UnderWay(Waits::Successor(member));
         }
         self.order_voters(voters);
         VoteChange::UnderWay(Waits::Commit)
+    }
+
+    /// M3: whether quorums of those that vote, and of `voters`, were heard since this was asked first. Each answer counts once.
+    fn call_roll(&mut self, voters: ReplicaSet) -> bool {
+        let (now, sets) = (self.now, [voters, self.electorate().voters()]);
+        let Role::Leader(leader) = &mut self.role else { return false };
+        let lately = now.saturating_sub(self.config.step_down_ns);
+        let since = leader
+            .roll_call
+            .take()
+            .filter(|(of, at)| *of == voters && *at >= lately)
+            .map_or(now, |(_, at)| at);
+        let silent: ReplicaSet =
+            self.config.others().iter().filter(|other| leader.contact.heard_at(*other) <= since).collect();
+        let has_quorum =
+            |set: ReplicaSet| set.difference(silent).len() >= Electorate::new(OpNumber(0), set).quorum();
+        if sets.into_iter().all(has_quorum) {
+            return true;
+        }
+        leader.roll_call = Some((voters, since));
+        silent.iter().for_each(|other| self.say_hello(other));
+        false
     }
 
     fn obstacle(&self, member: ReplicaId, voters: ReplicaSet) -> Option<Obstacle> {
@@ -246,10 +278,6 @@ impl<M: StateMachine> Replica<M> {
         };
         if !is_committed {
             return Some(Waits::Other);
-        }
-        if member == self.config.me && !votes {
-            self.leave_when_drained();
-            return Some(Waits::Successor(member));
         }
         let ops = self.lacks(member);
         if votes && ops > 0 && leader.rounds.is_empty() && leader.batcher.queued_ops() == 0 {

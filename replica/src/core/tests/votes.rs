@@ -63,6 +63,18 @@ fn changeable_leader() -> Replica {
     replica
 }
 
+/// What a change comes to once all have answered the roll call.
+fn with_all(replica: &mut Replica, member: u8, votes: bool, only_tries: bool) -> VoteChange {
+    let now = replica.now;
+    assert_eq!(
+        replica.change_vote(now, id(member), votes, only_tries),
+        VoteChange::UnderWay(Waits::RollCall)
+    );
+    drain(replica);
+    (1..=NEWCOMER).for_each(|peer| replica.on_member_heard(now + 1, id(peer), life(peer)));
+    replica.change_vote(now + 1, id(member), votes, only_tries)
+}
+
 /// What the one Prepare among some actions says of who votes.
 fn ordered(actions: &[Action]) -> Option<ReplicaSet> {
     actions.iter().find_map(|action| match action {
@@ -74,9 +86,9 @@ fn ordered(actions: &[Action]) -> Option<ReplicaSet> {
 #[test]
 fn a_member_gets_a_vote_by_the_log_and_counts_from_there_on() {
     let mut replica = changeable_leader();
-    assert_eq!(replica.change_vote(0, id(NEWCOMER), true, true), VoteChange::Possible);
+    assert_eq!(with_all(&mut replica, NEWCOMER, true, true), VoteChange::Possible);
     assert_eq!(replica.electorate(), founders());
-    assert_eq!(replica.change_vote(0, id(NEWCOMER), true, false), VoteChange::UnderWay(Waits::Commit));
+    assert_eq!(with_all(&mut replica, NEWCOMER, true, false), VoteChange::UnderWay(Waits::Commit));
     assert_eq!(ordered(&drain(&mut replica)), Some(voters(&[0, 1, 2, 3])));
     assert_eq!(replica.electorate_at(op(1)).quorum(), 2);
     assert_eq!((replica.electorate_at(op(2)).quorum(), replica.electorate().since), (3, op(2)));
@@ -85,7 +97,7 @@ fn a_member_gets_a_vote_by_the_log_and_counts_from_there_on() {
     assert_eq!(ordered(&drain(&mut replica)), None);
     replica.on_quorum(0, op(2));
     assert_eq!(replica.change_vote(0, id(NEWCOMER), true, false), VoteChange::Done);
-    assert_eq!(replica.change_vote(0, id(2), false, false), VoteChange::UnderWay(Waits::Commit));
+    assert_eq!(with_all(&mut replica, 2, false, false), VoteChange::UnderWay(Waits::Commit));
     assert_eq!(ordered(&drain(&mut replica)), Some(voters(&[0, 1, 3])));
     assert_eq!(replica.status().voters, Some(vec![id(0), id(1), id(3)]));
 }
@@ -107,7 +119,7 @@ fn who_lacks_ops_gets_its_vote_once_it_has_them() {
     let has_an_op = drain(&mut replica).iter().any(|action| matches!(action, Action::Prepare { .. }));
     assert!(has_an_op, "in an idle group it would have nothing to acknowledge");
     replica.on_acked(id(NEWCOMER), replica.commit());
-    assert_eq!(replica.change_vote(0, id(NEWCOMER), true, false), VoteChange::UnderWay(Waits::Commit));
+    assert_eq!(with_all(&mut replica, NEWCOMER, true, false), VoteChange::UnderWay(Waits::Commit));
 }
 
 #[test]
@@ -136,6 +148,27 @@ fn a_change_that_would_end_the_group_is_refused() {
     assert_eq!(following(3).change_vote(0, id(1), false, false), VoteChange::NotLeader);
 }
 
+/// The two that would be left need each other, and one of them has died since it was heard.
+#[test]
+fn who_was_heard_a_moment_ago_does_not_count() {
+    for only_tries in [true, false] {
+        let mut replica = changeable_leader();
+        assert_eq!(with_all(&mut replica, 1, false, true), VoteChange::Possible);
+        let step_down = replica.config().step_down_ns;
+        let asked = [MS, 2 * MS, step_down + MS].map(|now| {
+            replica.on_member_heard(now, id(1), life(1));
+            replica.change_vote(now, id(1), false, only_tries)
+        });
+        let (waits, obstacle) =
+            (VoteChange::UnderWay(Waits::RollCall), Obstacle::Quorum { there: 1, size: 2, quorum: 2 });
+        assert_eq!(asked, [waits.clone(), waits, VoteChange::Refused(obstacle)]);
+        let actions = drain(&mut replica);
+        assert!(
+            matches!(sent(&actions, 2)[..], [PeerMessage::Hello { .. }, ..]) && ordered(&actions).is_none()
+        );
+    }
+}
+
 #[test]
 fn nothing_changes_before_every_member_that_is_there_knows_of_changes() {
     let mut replica = Replica::new(0, with_newcomer(0)).unwrap();
@@ -145,7 +178,7 @@ fn nothing_changes_before_every_member_that_is_there_knows_of_changes() {
         assert_eq!(replica.change_vote(0, id(NEWCOMER), true, false), waits);
         knows(&mut replica, old);
     }
-    assert_eq!(replica.change_vote(0, id(NEWCOMER), true, true), VoteChange::Possible);
+    assert_eq!(with_all(&mut replica, NEWCOMER, true, true), VoteChange::Possible);
 }
 
 #[test]
@@ -154,8 +187,11 @@ fn one_that_is_gone_need_not_know_who_replaces_it() {
     from(&mut replica, 0, 2, PeerMessage::Voters { who: founders(), members: 3 });
     assert_eq!(replica.change_vote(0, id(NEWCOMER), true, false), VoteChange::UnderWay(Waits::Others));
     let later = replica.config().step_down_ns + 1;
-    [1, NEWCOMER].into_iter().for_each(|peer| replica.on_member_heard(later, id(peer), life(peer)));
-    assert_eq!(replica.change_vote(later, id(NEWCOMER), true, true), VoteChange::Possible);
+    let asked = [later, later + 1].map(|now| {
+        [1, NEWCOMER].into_iter().for_each(|peer| replica.on_member_heard(now, id(peer), life(peer)));
+        replica.change_vote(now, id(NEWCOMER), true, true)
+    });
+    assert_eq!(asked, [VoteChange::UnderWay(Waits::RollCall), VoteChange::Possible]);
 }
 
 #[test]
@@ -196,18 +232,18 @@ fn a_new_leader_looks_who_is_there_before_it_refuses() {
     replica.on_quorum(0, op(1));
     assert_eq!(replica.change_vote(0, id(2), false, false), VoteChange::UnderWay(Waits::Others));
     replica.on_acked(id(1), op(1));
-    assert_eq!(replica.change_vote(0, id(2), false, false), VoteChange::UnderWay(Waits::Commit));
+    assert_eq!(with_all(&mut replica, 2, false, false), VoteChange::UnderWay(Waits::Commit));
 }
 
 #[test]
 fn a_leader_that_gives_its_vote_back_leaves_first() {
     let mut replica = changeable_leader();
     let waits = VoteChange::UnderWay(Waits::Successor(id(0)));
-    assert_eq!(replica.change_vote(0, id(0), false, false), waits);
+    assert_eq!(with_all(&mut replica, 0, false, false), waits);
     assert_eq!(drain(&mut replica), [Action::Freeze]);
     replica.on_frozen(0, 0);
     let view = View(CHANGEABLE.0 + 1);
-    assert_eq!(sent(&drain(&mut replica), 2), [&PeerMessage::StartViewChange { view }]);
+    assert_eq!(sent(&drain(&mut replica), 2), [&PeerMessage::StartViewChange { view }; 2]);
 }
 
 /// Four vote by the best log: two votes beside its own are enough for the next leader, one is not, though it knows of three.
@@ -237,11 +273,11 @@ fn a_view_begins_by_the_voters_of_the_best_log() {
 #[test]
 fn voters_come_and_go_with_the_log() {
     let mut replica = changeable_leader();
-    replica.change_vote(0, id(NEWCOMER), true, false);
+    with_all(&mut replica, NEWCOMER, true, false);
     drain(&mut replica);
     replica.log.truncate_suffix(op(1));
     assert_eq!(replica.electorate(), founders());
-    assert_eq!(replica.change_vote(0, id(2), false, false), VoteChange::UnderWay(Waits::Commit));
+    assert_eq!(with_all(&mut replica, 2, false, false), VoteChange::UnderWay(Waits::Commit));
     replica.on_quorum(0, op(2));
     drain(&mut replica);
     let bytes = replica.service().snapshot(op(2)).encode();
@@ -249,6 +285,15 @@ fn voters_come_and_go_with_the_log() {
     assert_eq!(restored.electorate(), Some(Electorate::new(op(2), voters(&[0, 1]))));
     replica.log.truncate_prefix(op(2));
     assert_eq!(replica.electorate().voters(), voters(&[0, 1]));
+}
+
+#[test]
+fn who_recovers_hears_with_each_answer_whose_answers_count() {
+    let actions = from(&mut changeable_leader(), 0, 2, PeerMessage::Recovery { nonce: 5, view: CHANGEABLE });
+    assert!(matches!(
+        sent(&actions, 2)[..],
+        [PeerMessage::Voters { .. }, PeerMessage::RecoveryResponse { .. }]
+    ));
 }
 
 /// M7.
