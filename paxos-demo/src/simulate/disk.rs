@@ -197,6 +197,16 @@ impl SimStorage {
         Ok(())
     }
 
+    /// A step takes no time here. But a replica without a log does nothing else until a full disk takes its view.
+    fn take_time(&self) {
+        let mut world = lock(&self.shared);
+        let (now, waits) = (world.now, world.memory_only());
+        let machine = &mut world.nodes[self.node];
+        if waits && machine.slower_ns > 0 && !std::mem::replace(&mut machine.is_saving, true) {
+            machine.full_until = now + machine.slower_ns;
+        }
+    }
+
     fn has_room(&self, what: &'static str) -> Result<(), StorageError> {
         let world = lock(&self.shared);
         if world.now >= world.nodes[self.node].full_until {
@@ -220,10 +230,13 @@ impl SimStorage {
 
 impl Storage for SimStorage {
     fn save_state(&mut self, view: View, last_normal_view: View) -> Result<(), StorageError> {
+        self.take_time();
         self.sync("saving the state", |disk| {
             disk.durable = disk.end();
             disk.state = Some((view, last_normal_view));
-        })
+        })?;
+        lock(&self.shared).nodes[self.node].is_saving = false;
+        Ok(())
     }
 
     fn save_member(&mut self, peer: ReplicaId, born: u32) -> Result<(), StorageError> {

@@ -100,8 +100,9 @@ pub(super) struct Machine {
     pub disk: Disk,
     /// It takes nothing until then.
     pub full_until: u64,
-    /// What a story adds to each sync of its log.
+    /// What a story adds to each sync of its log, or where it keeps none to each save of its view; and whether one is under way.
     pub slower_ns: u64,
+    pub is_saving: bool,
     /// A copy that somebody made of it.
     pub copy: Option<Copied>,
     /// The step of the key file that its process has read.
@@ -152,6 +153,7 @@ impl Machine {
             lost_power: false,
             full_until: 0,
             slower_ns: 0,
+            is_saving: false,
             life: 0,
             dies_in: None,
             leaves_by: None,

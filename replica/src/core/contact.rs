@@ -27,6 +27,11 @@ impl Contact {
         }
     }
 
+    /// Nobody is expected to answer for so long.
+    pub fn ask_later(&mut self, ns: u64) {
+        self.ask_at += ns;
+    }
+
     pub(super) fn add_member(&mut self) {
         self.heard.push(0);
     }

@@ -5,7 +5,7 @@
 //!           ──> that view begins ──> whoever asked meanwhile hears who leads
 //! ```
 //!
-//! For the others it is a view change like any other: nothing here is a rule of its own. A leader also does so before it gives its vote
+//! For the others it is a view change like any other, of which they hear sooner (U3). A leader also does so before it gives its vote
 //! back, and into a view of its own in which [voters can change](super::votes).
 
 use std::net::SocketAddr;

@@ -55,7 +55,8 @@ impl<M: StateMachine> Replica<M> {
                 return false;
             }
         }
-        // D3: the view was saved when it was left for, and `last_normal_view` says nothing without a log.
+        // D3: the view was saved when it was left for. Without a log `last_normal_view` may lag: the next life recovers before it
+        // votes, and owes its leader a new vow from then on (L12).
         let is_saved = !self.config.durable && matches!(self.role, Role::ViewChange(_)) && view == self.view;
         self.go_to(view);
         if self.planted(Plant::P6) {

@@ -82,12 +82,13 @@ plants! {
     S1, "C10", "in a story only: who waited for a view once counts as waiting for ever";
     S2, "C10", "in a story only: a leader has no more patience with slow disks than with silence";
     S3, "D7", "in a story only: a damaged end of the log passes for a torn one";
+    S4, "C10", "in a story only: the time for a view runs out while it is saved";
 }
 
 impl Plant {
     /// Whether it takes faults that last longer than those of a seed, or that no seed draws.
     pub fn needs_story(self) -> bool {
-        matches!(self, Self::S1 | Self::S2 | Self::S3)
+        matches!(self, Self::S1 | Self::S2 | Self::S3 | Self::S4)
     }
 
     /// Whether it is in the model of the kernel's side or in how that outlives its process, and not in what ships:
@@ -157,7 +158,7 @@ mod tests {
             let one = Plants::from(*plant);
             assert_eq!(Plant::ALL.iter().filter(|p| one.has(**p)).collect::<Vec<_>>(), [plant]);
         }
-        assert_eq!(Plant::ALL.len(), 45);
+        assert_eq!(Plant::ALL.len(), 46);
         assert!("A10".parse::<Plant>().is_err());
     }
 }

@@ -17,6 +17,12 @@ use crate::core::plant::Plant;
 use crate::machine::StateMachine;
 use crate::wire::peer::{PeerMessage, ViewStart, Vote};
 use electrode::types::{OpNumber, ReplicaId, View};
+use std::ops::Range;
+
+/// Who took long to say that it has left may have a slow disk, and writes so many times as much before the view begins for it.
+const SAVES_TO_COME: u64 = 3;
+/// Times [`view_change_timeout_ns`](super::ReplicaConfig::view_change_timeout_ns) that this is waited for at most.
+const SAVES_PATIENCE: u64 = 40;
 
 /// Between two views.
 #[derive(Debug)]
@@ -32,6 +38,10 @@ pub(super) struct ViewChange {
     pub fetch: Option<Fetch>,
     /// What the view begins with, once that is known.
     pub start: Option<ViewStart>,
+    /// When this replica left, or could vote if that is later.
+    since: u64,
+    /// From the first word of the view's leader on, for as long as it may be saving the view's log.
+    leader_saves: Range<u64>,
     tell_at: u64,
     /// When this replica is free to vote, if it is not (L12).
     vote_at: u64,
@@ -95,6 +105,8 @@ impl<M: StateMachine> Replica<M> {
             votes: vec![None; config.everybody()],
             fetch: None,
             start: None,
+            since: self.now.max(self.vow.until),
+            leader_saves: 0..0,
             tell_at: self.now + config.resend_ns,
             vote_at: if self.may_vote() { NEVER } else { self.vow.until },
             // Not before there can be votes.
@@ -151,6 +163,22 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
+    /// Something is on disk. Nobody was spoken to meanwhile, so the time for a view to begin has not been running.
+    pub(crate) fn on_saved(&mut self, now: u64) {
+        let took = if self.planted(Plant::S4) { 0 } else { now.saturating_sub(self.now) };
+        self.advance(now);
+        if let Role::ViewChange(change) = &mut self.role {
+            change.give_up_at += took;
+        }
+    }
+
+    /// How long disks may yet take for this view, by how long they have: nobody speaks, nor listens, while he saves (D3).
+    fn time_for_saves(&self) -> u64 {
+        let Role::ViewChange(change) = &self.role else { return 0 };
+        let took = if self.planted(Plant::S4) { 0 } else { self.now.saturating_sub(change.since) };
+        (SAVES_TO_COME * took).min(SAVES_PATIENCE * self.config.view_change_timeout_ns)
+    }
+
     pub(super) fn on_start_view_change(&mut self, from: ReplicaId, view: View) {
         self.has_left(from, view);
         match view.cmp(&self.view) {
@@ -159,9 +187,16 @@ impl<M: StateMachine> Replica<M> {
                 self.freeze_for(Intent::ChangeView { view, why: Departure::Others });
             }
             std::cmp::Ordering::Equal => {
+                let (by_leader, saves_ns) = (from == self.leader(), self.time_for_saves());
                 if let Role::ViewChange(change) = &mut self.role {
-                    change.seen[from.index()] = self.now;
-                    if from == self.leader() {
+                    let is_first = std::mem::replace(&mut change.seen[from.index()], self.now) == NEVER;
+                    if by_leader {
+                        if is_first {
+                            change.leader_saves = self.now..self.now + saves_ns;
+                        } else if self.now >= change.leader_saves.start + self.config.view_change_timeout_ns {
+                            // Who goes on waiting does not save.
+                            change.leader_saves.end = self.now;
+                        }
                         // It may have come too late for the vote.
                         self.tell_vote(from);
                     }
@@ -357,11 +392,15 @@ impl<M: StateMachine> Replica<M> {
 
     /// Opens as leader and tells the others how the view began (L8: nothing of an older view counts).
     fn lead(&mut self, start: ViewStart) {
+        // Without a log nothing more is saved.
+        let saves_ns = if self.config.durable { self.time_for_saves() } else { 0 };
         self.open_gate(GateRole::Lead);
         self.commit = self.commit.max(start.commit);
         self.apply_committed();
         let Role::Leader(leader) = &mut self.role else { return };
         leader.start = start;
+        leader.helped_at = self.now + saves_ns;
+        leader.contact.ask_later(saves_ns);
         let view = self.view;
         let start = self.view_start();
         self.send_to_others(&PeerMessage::StartView { view, start });
@@ -416,7 +455,11 @@ impl<M: StateMachine> Replica<M> {
             change.seen[self.config.me.index()] = self.now;
             let seen = (0..).map(ReplicaId).zip(&change.seen);
             let waiting = seen.filter(|(_, at)| **at != NEVER && **at >= lately).map(|(member, _)| member);
-            if !began && electorate.count(waiting) >= electorate.quorum() && electorate.has(self.config.me) {
+            let may_begin = began || self.now < change.leader_saves.end;
+            if !may_begin
+                && electorate.count(waiting) >= electorate.quorum()
+                && electorate.has(self.config.me)
+            {
                 let view = self.next_view();
                 return self.start_view_change(view);
             }

@@ -249,7 +249,7 @@ fn view_numbers_grow_only_in_company() {
     }
     assert_eq!(alone.view(), View(1), "two of five");
     assert!(drain(&mut alone).contains(&Action::Send { to: id(0), message: left(1) }), "but it insists");
-    for peer in [1, 3] {
+    for peer in [3, 4] {
         from(&mut alone, 10_000 * MS, peer, left(1));
     }
     alone.on_tick(10_250 * MS);
@@ -332,4 +332,41 @@ fn what_members_said_of_themselves_ends_with_the_view() {
     from(&mut replica, 0, 1, votes(3, vote(0, 0, 0)));
     assert!(replica.is_leading());
     assert_eq!((replica.state_bytes_max(), replica.batch_bytes_max()), (None, wide));
+}
+
+const SECOND: u64 = 1000 * MS;
+
+/// With a log on disk, and on its way to view 1.
+fn leaving(me: u8, members: u8) -> Replica {
+    let mut replica = Replica::new(0, ReplicaConfig { durable: true, ..config(me, members.into()) }).unwrap();
+    (0..members).filter(|peer| *peer != me).for_each(|peer| introduce(&mut replica, 0, peer));
+    from(&mut replica, 0, 0, left(1));
+    replica.on_frozen(0, 0);
+    drain(&mut replica);
+    replica
+}
+
+/// In which second a replica gives view 1 up, while these say that they wait for it.
+fn gives_up(mut replica: Replica, waiting: &[u8]) -> u64 {
+    let is_gone = |now: &u64| {
+        waiting.iter().for_each(|peer| drop(from(&mut replica, *now, *peer, left(1))));
+        replica.on_tick(*now);
+        replica.view() > View(1) || drain(&mut replica).contains(&Action::Freeze)
+    };
+    (100..1000).map(|step| step * 10 * MS).find(is_gone).expect("not for ever") / SECOND
+}
+
+/// Who took a second to save that it left takes longer to save the view's log.
+#[test]
+fn slow_disks_get_the_time_to_begin_a_view() {
+    let mut leader = leaving(1, 3);
+    from(&mut leader, SECOND, 2, votes(1, vote(0, 0, 0)));
+    assert!(leader.is_leading());
+    assert_eq!(gives_up(leader, &[]), 4);
+
+    for (waiting, second) in [([3, 4], 4), ([1, 3], 1)] {
+        let mut voter = leaving(2, 5);
+        from(&mut voter, SECOND, 1, left(1));
+        assert_eq!(gives_up(voter, &waiting), second, "a leader that speaks does not save");
+    }
 }

@@ -38,6 +38,7 @@ impl<M: StateMachine> Driver<M> {
             }
             saved => {
                 self.saving.told = false;
+                self.replica.on_saved(self.endpoint.now_ns());
                 Ok(saved.map(|()| true)?)
             }
         }
