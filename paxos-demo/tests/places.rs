@@ -137,8 +137,10 @@ fn a_whole_group_moves_while_it_serves() {
     let written = site.under_writes(|site| {
         for id in [2, 1, 0] {
             site.stop(id);
+            let mut waits = KillOnDrop(site.command(5, "client status --wait safe").spawn().unwrap());
             site.member(&format!("move {id} {}", site.address(3 + id))).unwrap();
             site.start(id, 3 + id, "");
+            assert!(waits.0.wait().unwrap().success(), "it learns of the move while it waits");
             site.await_all();
             let waited = site.command(5, "client --config host-5.toml status --wait safe").output().unwrap();
             assert!(waited.status.success(), "by an old file: {}", stderr(&waited));

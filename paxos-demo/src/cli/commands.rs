@@ -164,26 +164,27 @@ fn key(args: &KeyArgs) -> Result<(), KeyFileError> {
 fn client(args: &ClientArgs) -> Result<u8, CommandError> {
     let config = ClusterConfig::load(&args.config)?;
     reach::enter(args.netns.as_deref(), &args.config, &config)?;
-    let is_about_all = matches!(args.request, ClientRequestArgs::Status { .. });
-    let config = if is_about_all { reach::as_it_is(&config) } else { config };
-    let mut group = Group::with_key_of(&config)?;
-    if let Some(timeout_ms) = args.timeout_ms {
-        group = group.with_timeout(Duration::from_millis(timeout_ms));
-    }
-    let mut client = Client::open(group).map_err(system("open a socket"))?;
+    let timeout = args.timeout_ms.map(Duration::from_millis);
+    let open = |config: &ClusterConfig| -> Result<Client, CommandError> {
+        let group = timeout.into_iter().fold(Group::with_key_of(config)?, Group::with_timeout);
+        Client::open(group).map_err(system("open a socket"))
+    };
     match &args.request {
         ClientRequestArgs::Get { key } => {
-            return get::print(client.get(key.as_bytes())?).map_err(system("write the value"));
+            return get::print(open(&config)?.get(key.as_bytes())?).map_err(system("write the value"));
         }
         ClientRequestArgs::Put { key, value } => {
-            client.put(key.as_bytes(), value.as_bytes())?;
+            open(&config)?.put(key.as_bytes(), value.as_bytes())?;
             println!("OK");
         }
-        ClientRequestArgs::Delete { key } => println!("{}", u8::from(client.delete(key.as_bytes())?)),
+        ClientRequestArgs::Delete { key } => println!("{}", u8::from(open(&config)?.delete(key.as_bytes())?)),
         ClientRequestArgs::Status { json, wait } => {
-            let timeout = args.timeout_ms.map(Duration::from_millis);
-            return status::status(&mut client, &config, *json, *wait, timeout)
-                .map_err(system("ask for status"));
+            let mut known = config;
+            let locate = || {
+                known = reach::as_it_is(&known);
+                Ok((known.clone(), open(&known)?))
+            };
+            return status::status(locate, *json, *wait, timeout);
         }
     }
     Ok(EXIT_DONE)

@@ -1,10 +1,10 @@
 //! `client status`: what every replica says of itself, and when the next one may be stopped.
 
-use std::io;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use clap::ValueEnum;
 
+use super::commands::{CommandError, system};
 use super::moment::{ANSWER_TIMEOUT, Lookout, voters};
 use super::{EXIT_DONE, EXIT_FAILED};
 use crate::store::client::Client;
@@ -14,6 +14,8 @@ use electrode_replica::node::process::NodeStatus;
 
 /// How long a moment is waited for if nobody says.
 const WAIT: Duration = Duration::from_secs(60);
+/// Who is waited for may come back at another address.
+const LOCATE_AGAIN: Duration = Duration::from_secs(2);
 
 /// What `client status` waits for.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, ValueEnum)]
@@ -23,21 +25,30 @@ pub enum Moment {
 }
 
 /// Prints the group as it is; exit code 1: a replica with a vote is silent. Or as it is once the moment has come; exit code 1: it did not.
+/// `locate` finds out where the members are now, and gives a client for them.
 pub(super) fn status(
-    client: &mut Client,
-    config: &ClusterConfig,
+    mut locate: impl FnMut() -> Result<(ClusterConfig, Client), CommandError>,
     json: bool,
     wait: Option<Moment>,
     timeout: Option<Duration>,
-) -> io::Result<u8> {
-    let (statuses, obstacle) = match wait {
-        None => (client.statuses(timeout.unwrap_or(ANSWER_TIMEOUT))?, None),
-        Some(Moment::Safe) => Lookout::default().wait(client, None, timeout.unwrap_or(WAIT))?,
+) -> Result<u8, CommandError> {
+    let (deadline, mut lookout) = (Instant::now() + timeout.unwrap_or(WAIT), Lookout::default());
+    let (config, statuses, obstacle) = loop {
+        let (config, mut client) = locate()?;
+        let left = deadline.saturating_duration_since(Instant::now());
+        let look = match wait {
+            None => client.statuses(timeout.unwrap_or(ANSWER_TIMEOUT)).map(|statuses| (statuses, None)),
+            Some(Moment::Safe) => lookout.wait(&mut client, None, left.min(LOCATE_AGAIN)),
+        };
+        let (statuses, obstacle) = look.map_err(system("ask for status"))?;
+        if obstacle.is_none() || Instant::now() >= deadline {
+            break (config, statuses, obstacle);
+        }
     };
     if json {
         println!("{}", serde_json::to_string(&statuses).expect("numbers and strings serialise"));
     } else {
-        print(&statuses, config);
+        print(&statuses, &config);
     }
     if let Some(obstacle) = &obstacle {
         eprintln!("error: no replica may be stopped now: {obstacle}");
