@@ -24,9 +24,9 @@ fn a_file_is_taken_over_or_refused_whole() {
     assert_eq!((code, said.matches("state_bytes_max = 5000000").count()), (0, 3), "{said}");
     assert_eq!(bounds(), [Some(5_000_000); 3]);
 
-    let (code, said) = reload("state_bytes_max = 4000000\nprotected = true", &[]);
-    assert_eq!((code, said.matches("refuses: protected changes only when").count()), (1, 3), "{said}");
-    let (code, said) = reload("state_bytes_max = 4000000\nlog_level = 'loud'", &[]);
+    let (code, said) = reload("state_bytes_max = 6000000\nprotected = true", &[]);
+    assert_eq!((code, said.matches("refuses a file: protected changes only when").count()), (1, 3), "{said}");
+    let (code, said) = reload("state_bytes_max = 6000000\nlog_level = 'loud'", &[]);
     assert!(code == 1 && said.contains("`loud`") && !said.contains("refuses"), "nobody is asked: {said}");
     assert_eq!(bounds(), [Some(5_000_000); 3]);
 
@@ -35,6 +35,14 @@ fn a_file_is_taken_over_or_refused_whole() {
     let (code, said) = reload("", &["--id", "3"]);
     assert!(code == 1 && said.contains('3'), "{said}");
 
+    let other = file.with_file_name("other.toml");
+    std::fs::write(&other, format!("log_level = 'warn'\n{text}")).unwrap();
+    let said = common::stderr(&common::run(&["reload", "--config", other.to_str().unwrap()]));
+    assert!(said.contains("cluster.toml, which is another text"), "{said}");
+
+    common::signal(cluster.pid(2).unwrap(), libc::SIGSTOP);
+    let (code, said) = reload("", &[]);
+    assert!(code == 1 && said.contains("replica 2 runs here and does not answer"), "{said}");
     cluster.kill(2).unwrap();
     let (code, said) = reload("", &["--id", "2"]);
     assert!(code == 1 && said.contains("no replica 2 on this machine answers"), "{said}");

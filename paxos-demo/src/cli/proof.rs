@@ -2,10 +2,12 @@
 //!
 //! A process id proves nothing: it may be one of another host or container, or belong to somebody else by now.
 
+use std::ffi::OsStr;
 use std::fs;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::OwnedFd;
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -58,6 +60,24 @@ impl Proven {
             Some(b"replica") => Ok(Self { pid, handle }),
             _ => Err(StopError::Foreign { id, pid }),
         }
+    }
+
+    /// Its cluster.toml: as it calls it, and by which name this process gets there.
+    pub fn config(&self) -> io::Result<(PathBuf, PathBuf)> {
+        let directory = PathBuf::from(format!("/proc/{}", self.pid));
+        let line = fs::read(directory.join("cmdline"))?;
+        let mut words = line.split(|byte| *byte == 0);
+        let mut name = &b"cluster.toml"[..];
+        while let Some(word) = words.next() {
+            let given = if word == b"--config" { words.next() } else { word.strip_prefix(b"--config=") };
+            name = given.unwrap_or(name);
+        }
+        let name = Path::new(OsStr::from_bytes(name));
+        let here = match name.strip_prefix("/") {
+            Ok(below) => directory.join("root").join(below),
+            Err(_) => directory.join("cwd").join(name),
+        };
+        Ok((name.to_owned(), here))
     }
 
     /// Signals this process and no other.

@@ -1,5 +1,6 @@
 //! `paxos-demo reload`: has the replicas of this machine read their files again, and tells what came of it.
 
+use std::fs;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -8,7 +9,7 @@ use rustix::process::Signal;
 
 use super::commands::{CommandError, system};
 use super::moment::ANSWER_TIMEOUT;
-use super::proof::Proven;
+use super::proof::{Proven, runs_replica};
 use super::serve::ServeError;
 use super::{EXIT_DONE, EXIT_FAILED, StopError, reach};
 use crate::store::client::Client;
@@ -21,10 +22,13 @@ const PATIENCE: Duration = Duration::from_secs(10);
 /// Between two questions.
 const PAUSE: Duration = Duration::from_millis(20);
 
+const FIXED: &str = "the file differs in what cannot change while a group runs. Put back `group`, `durability`, `log_slots`, \
+                     `payload_bytes_max`, whether there is a `key_file`, and the replicas with a vote; `paxos-demo member` changes those";
+
 /// Options of `reload`.
 #[derive(Debug, Args)]
 pub struct ReloadArgs {
-    /// The group's cluster.toml, as changed. Each replica reads the file that it was started with.
+    /// The group's cluster.toml, as changed. The one that the replicas were started with.
     #[arg(long, value_name = "FILE", default_value = "cluster.toml")]
     pub config: PathBuf,
     /// Only this replica, not all that run on this machine.
@@ -39,11 +43,14 @@ pub struct ReloadArgs {
 #[derive(Debug, thiserror::Error)]
 pub enum ReloadError {
     /// There is nobody to ask.
-    #[error(
-        "{0} on this machine answers. Run this command on a replica's host. If it runs here, the file differs in what cannot change \
-         while a group runs, such as `group`, `durability` or who founded it: put that back"
-    )]
+    #[error("{0} on this machine answers. Run this command on a replica's host. If one runs here, {FIXED}")]
     Nobody(String),
+    /// It would be left with other settings than its neighbours.
+    #[error("replica {0} runs here and does not answer: it hangs, or {FIXED}")]
+    Silent(usize),
+    /// It would read something else than what was checked.
+    #[error("replica {0} reads {file}, which is another text: change that file", file = .1.display())]
+    OtherFile(usize, PathBuf),
     /// SIGHUP would end it.
     #[error(
         "replica {0} runs a release that does not say whether it can read its files again: restart it instead"
@@ -70,10 +77,17 @@ pub(super) fn reload(args: &ReloadArgs) -> Result<u8, CommandError> {
     let (mut here, mut others) = (Vec::new(), Vec::new());
     for id in (0..members).filter(|id| args.id.is_none_or(|only| usize::from(only) == *id)) {
         match statuses[id].as_ref().map(|status| (Proven::find(&config, id, &status.node), &status.node)) {
+            None if runs_replica(config.replicas[id]) => return Err(ReloadError::Silent(id).into()),
             None | Some((Err(StopError::Elsewhere { .. }), _)) => others.push(id.to_string()),
             Some((process, node)) => {
                 let count = node.reloads.as_ref().ok_or(ReloadError::Unable(id))?.count;
-                here.push((id, process?, count));
+                let process = process?;
+                let (name, path) = process.config().map_err(system("see which file the replica reads"))?;
+                if fs::read(path).is_ok_and(|own| fs::read(&args.config).is_ok_and(|checked| checked != own))
+                {
+                    return Err(ReloadError::OtherFile(id, name).into());
+                }
+                here.push((id, process, count));
             }
         }
     }
@@ -87,14 +101,17 @@ pub(super) fn reload(args: &ReloadArgs) -> Result<u8, CommandError> {
         let Reloads { refused, said, .. } = await_reload(&mut client, id, count)?;
         let said = if said.is_empty() { "what it writes has the details" } else { &said };
         if refused {
-            eprintln!("error: replica {id} refuses: {said}");
+            eprintln!("error: replica {id} refuses a file: {said}");
             code = EXIT_FAILED;
         } else {
             println!("Replica {id}: {said}");
         }
     }
     if !others.is_empty() {
-        println!("Elsewhere or silent, and not asked: {}. Each needs the same file.", others.join(", "));
+        println!(
+            "Elsewhere or silent, and not asked: {}. Each that runs needs the same file.",
+            others.join(", ")
+        );
     }
     Ok(code)
 }

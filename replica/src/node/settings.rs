@@ -42,6 +42,11 @@ pub(super) enum Refused {
         "replica {member} has the address {to}, and the group knows it by {first}: add `first_address = \"{first}\"` to its entry"
     )]
     Unknown { member: usize, to: SocketAddr, first: String },
+    #[error(
+        "heartbeat_interval_ms = {heartbeat_ms} does not go with leader_timeout_ms = {timeout_ms}, which two replicas would have until all \
+         have read their files: change one on all of them, then the other"
+    )]
+    TwoSteps { heartbeat_ms: u64, timeout_ms: u64 },
     #[error("the host of this replica is {0} now: the others reach it once it is started again")]
     Elsewhere(IpAddr),
     #[error(transparent)]
@@ -159,6 +164,11 @@ fn check(old: &ClusterConfig, new: &ClusterConfig, me: ReplicaId) -> Result<(), 
     if let Some((what, _)) = fixed.into_iter().find(|(_, differs)| *differs) {
         return Err(Refused::Fixed(what));
     }
+    let heartbeat_ms = old.timeouts.heartbeat_interval_ms.max(new.timeouts.heartbeat_interval_ms);
+    let timeout_ms = old.timeouts.leader_timeout_ms.min(new.timeouts.leader_timeout_ms);
+    if timeout_ms < 2 * heartbeat_ms {
+        return Err(Refused::TwoSteps { heartbeat_ms, timeout_ms });
+    }
     let at_start = [
         ("a list of replicas from which one was taken out", old.observers > new.observers),
         ("this replica's own address", old.replicas.get(me.index()) != new.replicas.get(me.index())),
@@ -191,7 +201,14 @@ fn other_timeouts(old: &Timeouts, new: &Timeouts) -> Vec<String> {
     };
     let old = fields(old);
     let differs = |(name, value): &(String, serde_json::Value)| old.get(name) != Some(value);
-    fields(new).into_iter().filter(differs).map(|(name, value)| format!("{name} = {value}")).collect()
+    let said = |(name, value): (String, _)| {
+        let of_clients = matches!(&*name, "client_retry_ms" | "request_timeout_ms");
+        format!(
+            "{name} = {value}{}",
+            if of_clients { " (for clients, and this process, once they start)" } else { "" }
+        )
+    };
+    fields(new).into_iter().filter(differs).map(said).collect()
 }
 
 #[cfg(test)]
@@ -219,6 +236,18 @@ mod tests {
         let own = "address = \"10.0.0.9:7100\"\nfirst_address = \"10.0.0.1:7100\"";
         let refused = refusal(|file| file.replace("address = \"10.0.0.1:7100\"", own)).unwrap();
         assert_eq!(refused, "this replica's own address changes only when this replica starts");
+    }
+
+    #[test]
+    fn timeouts_change_so_that_old_and_new_ones_go_together() {
+        let with = |lines: &str| refusal(|file| file.replace("[timeouts]", &format!("[timeouts]\n{lines}")));
+        assert_eq!(with("leader_timeout_ms = 5000"), None);
+        for lines in [
+            "leader_timeout_ms = 5000\nheartbeat_interval_ms = 2000",
+            "leader_timeout_ms = 60\nheartbeat_interval_ms = 5",
+        ] {
+            assert!(with(lines).unwrap().ends_with("change one on all of them, then the other"));
+        }
     }
 
     #[test]

@@ -98,7 +98,8 @@ impl<M: StateMachine> Driver<M> {
             Err(refused) => Err(format!("{refused}. All settings stay as they were")),
         };
         self.tell_outcome(&outcome);
-        let outcomes: Vec<_> = std::iter::once(outcome).chain(self.renewals.keys.take()).collect();
+        let mut outcomes: Vec<_> = std::iter::once(outcome).chain(self.renewals.keys.take()).collect();
+        outcomes.sort_by_key(Result::is_ok);
         let said: Vec<_> = outcomes.iter().map(|(Ok(text) | Err(text))| text.as_str()).collect();
         let (count, refused) =
             (self.renewals.last.count.wrapping_add(1), outcomes.iter().any(Result::is_err));
