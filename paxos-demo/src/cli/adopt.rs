@@ -78,9 +78,15 @@ pub(super) fn adopt(args: &AdoptArgs) -> Result<(), AdoptError> {
         return Err(AdoptError::SameGroup(into.clone()));
     }
     backup(survivor)?;
+    if survivor.data_dir.is_some() {
+        eprintln!(
+            "That is all that its disk holds. Its last ops may never have been acknowledged, and what the others acknowledged without it is \
+             missing."
+        );
+    }
     let (config, file) = (into.display(), survivor.file.display());
     eprintln!(
-        "Now stop what is left of the old group, and start the replicas with {config}, empty directories and --bootstrap. This waits for \
+        "Now stop what is left of the old group (`stop --force`), and start the replicas with {config}, empty directories and --bootstrap. This waits for \
          them; if it is ended, `paxos-demo restore --config {config} {file}` does the rest."
     );
     while !serves(&new)? {

@@ -142,6 +142,11 @@ pub(super) fn stop(args: &StopArgs) -> Result<(), CommandError> {
     let voters = voters(&statuses, config.voters());
     if voters.contains(&id) && !can_go_on(&statuses, &voters, id) {
         println!("Nobody is served until replica {id} is back: the others are too few.");
+        if config.durability == Durability::Memory && args.force {
+            println!(
+                "It comes back without its memory: unless enough others have everything, the data ends here."
+            );
+        }
     }
     process
         .signal(if args.force { Signal::INT } else { Signal::TERM })
