@@ -78,6 +78,11 @@ const OTHER_DESCRIPTORS: u64 = 256;
 const TURNED_AWAY_MAX: usize = 64;
 /// What all connections together may hold of long requests that have not arrived as a whole, likewise.
 pub const INPUT_BYTES_MAX: usize = 32 << 20;
+/// Connections that are read before the leader has its turn. With all at once, the clients would have nothing to do meanwhile, and then
+/// this thread nothing.
+const WAVE: usize = 16;
+/// Steps of connections after which the next wave is read all the same: more than one takes.
+const POLLS_MAX: u32 = 256;
 /// Pause after a failed accept: without descriptors it fails again at once.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// Time for a client to agree on how to encrypt.
@@ -107,6 +112,7 @@ impl Server {
         if let Some(hatch) = hatch.clone() {
             runtime.on_thread_park(move || hatch.ring());
         }
+        runtime.max_io_events_per_tick(WAVE).event_interval(POLLS_MAX);
         let runtime =
             runtime.thread_name("script").thread_stack_size(lua::STACK_BYTES).enable_all().build()?;
         let (stop, stopped) = oneshot::channel();
