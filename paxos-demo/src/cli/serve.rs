@@ -86,6 +86,12 @@ pub enum ServeError {
          127.0.0.1"
     )]
     Open(SocketAddr),
+    /// Anybody could go round the passwords.
+    #[error(
+        "Redis clients need a password, but whoever reaches {0} over UDP would need nothing: give clients a key (`paxos-demo key client`, \
+         and client_key_file in cluster.toml)"
+    )]
+    OpenOverUdp(SocketAddr),
     /// Nobody could be let in.
     #[error(transparent)]
     Passwords(#[from] PasswordError),
@@ -150,6 +156,13 @@ pub fn run_replica(args: &ReplicaArgs) -> Result<(), ServeError> {
             return Err(ServeError::Open(addr));
         }
         tracing::warn!("Redis clients on other hosts need no password: --resp-passwords asks for one");
+    }
+    if args.resp_passwords.is_some() && config.client_key_file.is_none() {
+        let own = config.replicas[usize::from(args.id)];
+        if config.protected || !own.ip().is_loopback() {
+            return Err(ServeError::OpenOverUdp(own));
+        }
+        tracing::warn!("{}", ServeError::OpenOverUdp(own));
     }
     // The first touch of a huge page holds commits up for milliseconds. A kernel that cannot turn them off has none.
     let _ = rustix::thread::disable_transparent_huge_pages(true);

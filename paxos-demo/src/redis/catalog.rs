@@ -149,15 +149,16 @@ commands! {
 }
 
 /// What Redis has besides strings, and its commands.
-const LEFT_OUT: [(&str, &str); 6] = [
+const LEFT_OUT: [(&str, &str); 8] = [
     (
         "lists",
         "lpush rpush lpushx rpushx lpop rpop llen lrange lindex lset linsert lrem ltrim lpos lmove lmpop rpoplpush blpop brpop blmove \
-         blmpop brpoplpush sort",
+         blmpop brpoplpush sort sort_ro",
     ),
     (
         "hashes",
-        "hset hsetnx hmset hget hmget hgetall hdel hexists hlen hkeys hvals hincrby hincrbyfloat hstrlen hscan hrandfield hexpire httl",
+        "hset hsetnx hmset hget hmget hgetall hdel hexists hlen hkeys hvals hincrby hincrbyfloat hstrlen hscan hrandfield hexpire httl \
+         hpexpire hexpireat hpexpireat hpttl hpersist hexpiretime hpexpiretime hgetdel hgetex hsetex",
     ),
     (
         "sets",
@@ -168,12 +169,15 @@ const LEFT_OUT: [(&str, &str); 6] = [
         "sorted sets",
         "zadd zrem zcard zcount zscore zmscore zincrby zrank zrevrank zrange zrevrange zrangebyscore zrevrangebyscore zrangebylex \
          zrangestore zremrangebyscore zremrangebyrank zremrangebylex zpopmin zpopmax zmpop bzpopmin bzpopmax bzmpop zscan zrandmember \
-         zunion zunionstore zinter zinterstore zdiff zdiffstore geoadd geosearch",
+         zunion zunionstore zinter zinterstore zdiff zdiffstore zlexcount zintercard zrevrangebylex geoadd geosearch geosearchstore geodist \
+         geohash geopos georadius georadiusbymember",
     ),
     (
         "streams",
-        "xadd xread xreadgroup xrange xrevrange xlen xdel xtrim xack xgroup xpending xclaim xautoclaim xinfo",
+        "xadd xread xreadgroup xrange xrevrange xlen xdel xtrim xack xgroup xpending xclaim xautoclaim xinfo xsetid",
     ),
+    ("bitmaps", "setbit getbit bitcount bitpos bitop bitfield bitfield_ro"),
+    ("HyperLogLogs", "pfadd pfcount pfmerge"),
     (
         "channels (pub/sub)",
         "publish subscribe unsubscribe psubscribe punsubscribe spublish ssubscribe sunsubscribe pubsub",

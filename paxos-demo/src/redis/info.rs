@@ -39,6 +39,13 @@ pub(super) fn text(shared: &Shared, status: Option<&Status>, sizes: &[[u64; 2]],
                 figure("blocked_clients", 0),
             ],
         ),
+        // A replica that is fetching its state passes requests on, and none is ever saved in the background.
+        (
+            "Persistence",
+            ["loading", "rdb_bgsave_in_progress", "aof_rewrite_in_progress"]
+                .map(|name| figure(name, 0))
+                .into(),
+        ),
         (
             "Stats",
             vec![
@@ -67,6 +74,8 @@ pub(super) fn text(shared: &Shared, status: Option<&Status>, sizes: &[[u64; 2]],
             false => vec![word("role", "slave"), word("master_link_status", "down")],
         },
     ));
+    sections.push(("CPU", cpu()));
+    sections.push(("Cluster", vec![figure("cluster_enabled", 0)]));
     let errors =
         shared.errors().iter().map(|(kind, count)| format!("errorstat_{kind}:count={count}")).collect();
     sections.push(("Errorstats", errors));
@@ -84,4 +93,14 @@ pub(super) fn text(shared: &Shared, status: Option<&Status>, sizes: &[[u64; 2]],
         format!("# {name}\r\n{lines}")
     });
     texts.collect::<Vec<_>>().join("\r\n")
+}
+
+/// Seconds that the process has taken.
+fn cpu() -> Vec<String> {
+    // SAFETY: all-zero is a valid rusage.
+    let mut usage: libc::rusage = unsafe { std::mem::zeroed() };
+    // SAFETY: a valid pointer; asking for oneself cannot fail.
+    unsafe { libc::getrusage(libc::RUSAGE_SELF, &raw mut usage) };
+    let times = [("sys", usage.ru_stime), ("user", usage.ru_utime)];
+    times.map(|(name, time)| format!("used_cpu_{name}:{}.{:06}", time.tv_sec, time.tv_usec)).into()
 }

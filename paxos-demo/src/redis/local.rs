@@ -38,6 +38,12 @@ const CLIENT_HELP: [&str; 6] = [
     "SETINFO <option> <value> -- Accepts the client's lib-name or lib-ver.",
     "SETNAME <name> -- Assigns a name to the current connection.",
 ];
+const CONFIG_HELP: [&str; 4] = [
+    "CONFIG <subcommand> [<arg> ...]. Settings are changed in cluster.toml. Subcommands are:",
+    "GET <name> ... -- The settings that benchmarks ask for.",
+    "HELP -- This help.",
+    "RESETSTAT -- Sets the counters of INFO to zero.",
+];
 /// Scripts can make up any number of them.
 const ERROR_KINDS_MAX: usize = 128;
 /// Longest name that a client may give itself.
@@ -230,6 +236,7 @@ impl Client {
             ("set", _) => Err(Refusal::Plain(
                 "ERR CONFIG SET failed: this server is configured by its cluster.toml alone",
             )),
+            ("help", []) => Ok(Reply::Array(CONFIG_HELP.map(Reply::Simple).into())),
             ("resetstat", []) => {
                 self.shared.errors().clear();
                 self.shared.served.store(0, Ordering::Relaxed);

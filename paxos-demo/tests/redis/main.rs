@@ -55,6 +55,34 @@ fn any_replica_serves_the_same_data() {
     assert_eq!(b.call(&["GET", "empty"]), "");
 }
 
+/// Its requests are read past the runtime, or their first KiB.
+#[test]
+fn a_lone_client_of_the_leader_loses_no_byte() {
+    let cluster = cluster();
+    let [mut client, ..] = clients(&cluster);
+    for length in (950..1050).chain([0, 2048, 20_000]) {
+        for _ in 0..10 {
+            assert_eq!(client.call(&["SET", "k", "short"]), "+OK");
+        }
+        let value = "v".repeat(length);
+        client.send(&[request(&[b"SET", b"k", value.as_bytes()]), request(&[b"GET", b"k"])].concat());
+        assert_eq!([client.reply(), client.reply()], ["+OK", &value]);
+    }
+}
+
+#[test]
+fn monitors_find_their_sections() {
+    let cluster = cluster();
+    let [mut client, ..] = clients(&cluster);
+    for (section, line) in
+        [("persistence", "loading:0"), ("cpu", "used_cpu_user:"), ("cluster", "cluster_enabled:0")]
+    {
+        assert!(client.call(&["INFO", section]).contains(line), "{section}");
+    }
+    assert!(client.call(&["SETBIT", "k", "1", "1"]).contains("bitmaps are not offered"));
+    assert_eq!(client.call(&["CONFIG", "HELP"]), "*4");
+}
+
 #[test]
 fn requests_sent_ahead_are_answered_in_order() {
     let cluster = cluster();

@@ -82,3 +82,18 @@ fn a_protected_group_lets_nobody_in_without_one() {
         );
     }
 }
+
+#[test]
+fn nobody_goes_round_the_passwords_over_udp() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("cluster.toml");
+    // The first is an address that no host has.
+    for (host, protected) in [([192, 0, 2, 1], false), ([127, 0, 0, 1], true)] {
+        ClusterConfig { protected, ..ClusterConfig::new(7, vec![(host, 7100).into()]) }.save(&file).unwrap();
+        let mut replica = vec!["replica", "--id", "0", "--bootstrap", "--config", file.to_str().unwrap()];
+        replica.extend(["--resp", "127.0.0.1:0", "--resp-passwords", "passwords"]);
+        let refused = common::run(&replica);
+        let said = common::stderr(&refused);
+        assert!(!refused.status.success() && said.contains(".1:7100 over UDP would need nothing"), "{said}");
+    }
+}

@@ -1,6 +1,6 @@
 //! A client that has the member to itself asks again soon. Its socket tells so sooner than the runtime would.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use electrode::clock::gave_way;
 use rustix::io::Errno;
@@ -9,6 +9,8 @@ use super::Connection;
 
 /// The rest of a longer request comes the usual way.
 const BYTES: usize = 1024;
+/// Whatever `busy_poll_us` says: new connections, and commands that need no leader, wait meanwhile.
+const LOOK_MAX: Duration = Duration::from_micros(100);
 /// Looks before the CPU is offered to others again.
 const LOOKS_AT_ONCE: usize = 16;
 
@@ -35,7 +37,7 @@ impl<S> Connection<S> {
                     }
                 }
             }
-            if since.elapsed() >= time || gave_way() {
+            if since.elapsed() >= time.min(LOOK_MAX) || gave_way() {
                 return false;
             }
         }
