@@ -115,7 +115,7 @@ pub fn run(command: Command) -> Result<u8, CommandError> {
         Command::Check(args) => check::check(&args)?,
         Command::Client(args) => return client(&args),
         Command::Stop(args) => stop_replica::stop(&args)?,
-        Command::Reload(args) => return Ok(reload::reload(&args)?),
+        Command::Reload(args) => return reload::reload(&args),
         Command::Key(args) => key(&args)?,
         Command::Member(args) => member::run(&args)?,
         Command::Backup(args) => backup::backup(&args)?,
