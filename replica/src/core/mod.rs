@@ -352,11 +352,17 @@ impl<M: StateMachine> Replica<M> {
     fn shrink_log(&mut self) {
         let bytes_max = self.config.log_bytes_max;
         // What follows a snapshot that is being given away is kept, or a large one would be out of date before it
-        // is there, again and again. But not at any price: no more than the snapshot itself takes.
+        // is there, again and again. But not at any price: as much as the snapshot itself takes.
         let kept = self.donor.keeps_after().unwrap_or(self.applied).min(self.applied);
         self.log.shrink_to(bytes_max, kept);
         let snapshot_bytes = self.donor.snapshot_bytes(self.service.state_bytes());
-        self.log.shrink_to(bytes_max.saturating_add(bytes_max.max(snapshot_bytes)), self.applied);
+        let bytes_max = bytes_max.saturating_add(bytes_max.max(snapshot_bytes));
+        // On a machine that is fully loaded the log outgrows a snapshot, which is written with the CPU that is left. What its reader
+        // still lacks may take the room of a whole state.
+        let lacked = self.fetchers().map(|(member, holds)| holds.max(self.acked_by(member))).min();
+        self.log.shrink_to(bytes_max, lacked.unwrap_or(self.applied).min(self.applied));
+        let room = self.state_bytes_max().filter(|_| lacked.is_some()).unwrap_or(0);
+        self.log.shrink_to(bytes_max.max(usize::try_from(room).unwrap_or(usize::MAX)), self.applied);
     }
 
     /// Ends this replica. The gate is the driver's to freeze: it stops the process.

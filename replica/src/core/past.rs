@@ -211,11 +211,15 @@ impl<M: StateMachine> Replica<M> {
 
     /// The last op that a member held, as far as this replica knows.
     fn known_to_hold(&self, peer: ReplicaId) -> OpNumber {
-        let acked = match &self.role {
+        self.acked_by(peer).max(self.pasts.held_by_all)
+    }
+
+    /// The last op that it acknowledged to this replica as its leader.
+    pub(super) fn acked_by(&self, peer: ReplicaId) -> OpNumber {
+        match &self.role {
             Role::Leader(leader) => leader.resender.acked_by(peer),
             _ => OpNumber(0),
-        };
-        acked.max(self.pasts.held_by_all)
+        }
     }
 
     /// From now on a member is known in this life.

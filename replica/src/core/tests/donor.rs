@@ -111,6 +111,28 @@ fn a_member_has_time_to_take_a_large_state_over() {
     }
 }
 
+/// Under full load the log grows faster than a snapshot is written: it would be out of date each time.
+#[test]
+fn the_log_behind_a_snapshot_may_take_the_room_of_a_state() {
+    let mut replica = leading_with(ReplicaConfig { log_bytes_max: 100, ..config(0, 3) });
+    replica.set_state_bytes_max(1 << 20);
+    let write = |replica: &mut Replica, ops: std::ops::RangeInclusive<u64>| {
+        for at in ops {
+            ask(replica, 0, 7, at, &set(&"v".repeat(1000)));
+            drain(replica);
+            replica.on_quorum(0, op(at));
+        }
+        replica.shrink_log();
+        (replica.status().log_first_op.0, replica.status().log_bytes)
+    };
+    write(&mut replica, 1..=1);
+    replica.on_peer_message(0, id(1), life(1), PeerMessage::GetSnapshot { op: op(0), offset: 0 });
+    assert_eq!(write(&mut replica, 2..=500).0, 2);
+    replica.on_acked(id(1), op(400));
+    assert_eq!(write(&mut replica, 501..=501).0, 401, "only what it lacks");
+    assert!(write(&mut replica, 502..=2000).1 <= 1 << 20, "and no more than that room");
+}
+
 /// Not with every question: each attempt copies the state.
 #[test]
 fn a_snapshot_that_fails_is_tried_again_later() {
