@@ -289,11 +289,14 @@ fn voters_come_and_go_with_the_log() {
 
 #[test]
 fn who_recovers_hears_with_each_answer_whose_answers_count() {
-    let actions = from(&mut changeable_leader(), 0, 2, PeerMessage::Recovery { nonce: 5, view: CHANGEABLE });
-    assert!(matches!(
-        sent(&actions, 2)[..],
-        [PeerMessage::Voters { .. }, PeerMessage::RecoveryResponse { .. }]
-    ));
+    let mut replica = changeable_leader();
+    replica.on_peer_message(0, id(2), life(2), PeerMessage::Recovery { nonce: 5, view: CHANGEABLE });
+    let actions: Vec<_> = std::iter::from_fn(|| replica.next_action()).collect();
+    let said = sent(&actions, 2);
+    assert!(
+        matches!(said[..], [PeerMessage::Voters { .. }, PeerMessage::RecoveryResponse { .. }]),
+        "{said:?}"
+    );
 }
 
 /// M7.
