@@ -103,6 +103,7 @@ impl System {
                 durability: Durability::Memory,
                 authentication: false,
                 log_slots: LOG_SLOTS_DEFAULT,
+                mtu: None,
             },
             offloads: OffloadChoice::ALL,
             hook: HookChoice::Auto,

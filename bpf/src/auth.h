@@ -53,7 +53,7 @@ static __always_inline void elec_sip_word(struct elec_sip *s, __u64 word)
 __noinline int elec_make_tag(struct elec_hdr *h, struct elec_seal *seal)
 {
 	struct elec_scratch *scratch;
-	__u32 zero = 0, n;
+	__u32 zero = 0, words_max = elec_room() / 8, n;
 	struct elec_sip s;
 	__u64 *word;
 
@@ -69,19 +69,19 @@ __noinline int elec_make_tag(struct elec_hdr *h, struct elec_seal *seal)
 		elec_sip_word(&s, word[i]);
 
 	n = h->payload_bytes;
-	if (n > ELEC_PAYLOAD_BYTES_MAX)
+	if (n > elec_room())
 		return -1;
 	scratch = bpf_map_lookup_elem(&elec_scratch, &zero);
 	if (!scratch)
 		return -1;
 	word = (__u64 *)scratch->payload;
-	for (__u32 i = 0; i < ELEC_PAYLOAD_BYTES_MAX / 8; i++) {
+	for (__u32 i = 0; i < words_max; i++) {
 		if (i >= n / 8)
 			break;
 		elec_sip_word(&s, word[i]);
 	}
 	/* The last word holds what is left, and the length of all. */
-	elec_sip_word(&s, (__u64)(ELEC_TAGGED_BYTES + n) << 56 | (n & 7 ? word[n / 8] : 0));
+	elec_sip_word(&s, (__u64)(ELEC_TAGGED_BYTES + n) << 56 | (n & 7 ? word[elec_between(0, n / 8, ELEC_JUMBO_BYTES_MAX / 8)] : 0));
 	s.v2 ^= 0xff;
 	for (int i = 0; i < 4; i++)
 		elec_sip_round(&s);
@@ -113,7 +113,7 @@ __noinline int elec_fill_from_scratch(__u32 index, __u32 n)
 		rest = (1ull << 8 * (n & 7)) - 1;
 		to[words] = (to[words] & ~rest) | (from[words] & rest);
 	}
-	for (__u32 i = 0; i < ELEC_PAYLOAD_BYTES_MAX / 8 && i < elec_params.slot_payload_bytes / 8; i++) {
+	for (__u32 i = 0; i < elec_params.slot_payload_bytes / 8; i++) {
 		if (i >= words)
 			break;
 		to[i] = from[i];
@@ -123,7 +123,7 @@ __noinline int elec_fill_from_scratch(__u32 index, __u32 n)
 
 /*
  * F4: whether what comes in a member's name was made by one, for us. Returns -1 if so, else the verdict. The key
- * is kept for the ack. The caller has seen that the payload is no longer than ELEC_PAYLOAD_BYTES_MAX.
+ * is kept for the ack. The caller has seen that the payload is no longer than `elec_room`.
  */
 static __always_inline int elec_admit_tag(void *ctx, bool xdp, struct elec_frame *f)
 {
@@ -150,9 +150,9 @@ static __always_inline int elec_admit_tag(void *ctx, bool xdp, struct elec_frame
 
 	if (n) {
 		scratch = bpf_map_lookup_elem(&elec_scratch, &zero);
-		if (!scratch || n > ELEC_PAYLOAD_BYTES_MAX)
+		if (!scratch || n > elec_room())
 			return ELEC_DROP_TAG;
-		n = elec_between(1, n, ELEC_PAYLOAD_BYTES_MAX);
+		n = elec_between(1, n, ELEC_JUMBO_BYTES_MAX);
 		*(__u64 *)(scratch->payload + (n & ~7u)) = 0;
 		if (elec_read(ctx, xdp, elec_l4_off() + ELEC_L4_BYTES, scratch->payload, n))
 			return ELEC_DROP_TAG;

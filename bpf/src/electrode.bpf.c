@@ -38,7 +38,8 @@ int elec_rx_tc(struct __sk_buff *skb)
 	}
 }
 
-SEC("xdp")
+/* With frags: a driver hands a jumbo frame over in several pages, and refuses programs that do not say so. */
+SEC("xdp.frags")
 int elec_rx_xdp(struct xdp_md *xdp)
 {
 	switch (elec_ingress(xdp, true)) {
@@ -52,7 +53,7 @@ int elec_rx_xdp(struct xdp_md *xdp)
 }
 
 /* XDP_TX on veth reaches the peer only if the peer end runs an XDP program too. */
-SEC("xdp")
+SEC("xdp.frags")
 int elec_xdp_pass(struct xdp_md *xdp)
 {
 	return XDP_PASS;

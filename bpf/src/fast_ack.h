@@ -67,7 +67,7 @@ static __always_inline long elec_fill(void *ctx, bool xdp, struct elec_slot *slo
 	/* The caller has seen that it fits. 6.1 has forgotten by now, and a slot may be shorter than the longest. */
 	asm volatile("if %0 <= %1 goto +1\n\t%0 = %1" : "+r"(bytes) : "r"(most));
 	return elec_read(ctx, xdp, elec_l4_off() + ELEC_L4_BYTES, slot->payload,
-			 elec_between(1, bytes, ELEC_PAYLOAD_BYTES_MAX));
+			 elec_between(1, bytes, ELEC_JUMBO_BYTES_MAX));
 }
 
 static __always_inline int elec_prepare(void *ctx, bool xdp, struct elec_frame *f, struct elec_control *c,
@@ -93,7 +93,7 @@ static __always_inline int elec_prepare(void *ctx, bool xdp, struct elec_frame *
 		return ELEC_PASS_GAP;
 	if (h->first <= tail)
 		return ELEC_PASS_OVERLAP;
-	if (n > elec_params.slot_payload_bytes || n > ELEC_PAYLOAD_BYTES_MAX)
+	if (n > elec_params.slot_payload_bytes)
 		return ELEC_PASS_TOO_LARGE;
 	index = h->first & (elec_params.slots - 1);
 	slot = bpf_map_lookup_elem(&elec_slots, &index);

@@ -180,7 +180,7 @@ static __always_inline __u64 elec_sum_scratch(struct elec_scratch *s, __u32 n)
 	for (int i = 0; i < ELEC_SUM_PARTS; i++) {
 		__u32 off = i * ELEC_SUM_BYTES;
 
-		if (padded <= off)
+		if (padded <= off || elec_room() <= off)
 			break;
 		sum += elec_sum(s->payload + off, padded - off < ELEC_SUM_BYTES ? padded - off : ELEC_SUM_BYTES);
 	}
@@ -208,9 +208,9 @@ static __always_inline bool elec_checksum_ok(void *ctx, bool xdp, struct elec_fr
 	sum = pseudo + elec_sum(&f->l4, sizeof(f->l4));
 	if (n) {
 		s = bpf_map_lookup_elem(&elec_scratch, &zero);
-		if (!s || n > ELEC_PAYLOAD_BYTES_MAX)
+		if (!s || n > elec_room())
 			return false;
-		n = elec_between(1, n, ELEC_PAYLOAD_BYTES_MAX);
+		n = elec_between(1, n, ELEC_JUMBO_BYTES_MAX);
 		*(__u32 *)(s->payload + (n & ~3u)) = 0;
 		if (elec_read(ctx, xdp, elec_l4_off() + ELEC_L4_BYTES, s->payload, n))
 			return false;

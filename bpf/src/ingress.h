@@ -31,7 +31,7 @@ static __always_inline int elec_judge_message(void *ctx, bool xdp, struct elec_f
 	int refused;
 
 	if (!elec_params.authenticated || h->sender >= elec_params.members ||
-	    h->payload_bytes > ELEC_PAYLOAD_BYTES_MAX)
+	    h->payload_bytes > elec_room())
 		return elec_answer(ctx, xdp, f, c);
 	if (h->sender == elec_params.self)
 		return ELEC_DROP_SOURCE;
@@ -77,7 +77,7 @@ static __always_inline int elec_judge(void *ctx, bool xdp, struct elec_frame *f)
 	if (vote && from == elec_params.self)
 		return ELEC_DROP_VOTE_STRANGER;
 	/* More than any slot holds, and than can be summed here: the stack's to verify, user space's to log. */
-	if (h->payload_bytes > ELEC_PAYLOAD_BYTES_MAX)
+	if (h->payload_bytes > elec_room())
 		return ELEC_PASS_TOO_LARGE;
 	if (!elec_checksum_ok(ctx, xdp, f))
 		return ELEC_DROP_CHECKSUM;

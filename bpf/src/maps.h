@@ -125,7 +125,7 @@ struct {
 
 /* Where a payload lies while its checksum or its tag is computed. */
 #define ELEC_SUM_BYTES 512 /* bpf_csum_diff takes no more on 6.1 */
-#define ELEC_SUM_PARTS ((ELEC_PAYLOAD_BYTES_MAX + ELEC_SUM_BYTES - 1) / ELEC_SUM_BYTES)
+#define ELEC_SUM_PARTS ((ELEC_JUMBO_BYTES_MAX + ELEC_SUM_BYTES - 1) / ELEC_SUM_BYTES)
 
 struct elec_scratch {
 	__u8 payload[ELEC_SUM_PARTS * ELEC_SUM_BYTES];
@@ -151,6 +151,14 @@ struct {
 			     : "i"(min), "i"(max));                                                      \
 		bounded_;                                                                                \
 	})
+
+/* The longest payload that is looked at. The verifier knows it, and goes round no loop more often than that takes. */
+static __always_inline __u32 elec_room(void)
+{
+	__u32 slot = elec_params.slot_payload_bytes;
+
+	return slot > ELEC_PAYLOAD_BYTES_MAX ? slot : ELEC_PAYLOAD_BYTES_MAX;
+}
 
 static __always_inline void elec_count(enum elec_verdict verdict)
 {

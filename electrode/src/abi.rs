@@ -28,6 +28,10 @@ pub const MAC_VALID: u64 = 1 << 48;
 pub const HEADER_BYTES: usize = 80;
 /// Largest payload that an MTU of 1500 holds over IPv4; IPv6 holds 20 bytes less.
 pub const PAYLOAD_BYTES_MAX: usize = 1392;
+/// The MTU of jumbo frames, the largest that is used.
+pub const JUMBO_MTU: usize = 9000;
+/// Largest payload that a jumbo frame holds over IPv4.
+pub const JUMBO_BYTES_MAX: usize = 8892;
 /// Header of a log slot.
 pub const SLOT_HEADER_BYTES: usize = 64;
 

@@ -74,6 +74,13 @@ pub enum Clock {
         /// By how many milliseconds the time of day is ahead.
         ahead_ms: i64,
     },
+    /// One of these on a machine whose nanoseconds are shorter or longer; its time of day is kept as it is.
+    Drifting {
+        /// The other one.
+        of: Box<Clock>,
+        /// What it counts while that one counts a thousand.
+        per_mille: u64,
+    },
 }
 
 impl Clock {
@@ -82,6 +89,7 @@ impl Clock {
         match self {
             Self::Monotonic => monotonic_ns(),
             Self::Virtual(now) | Self::Wrong { now, .. } => now.load(Ordering::Relaxed),
+            Self::Drifting { of, per_mille } => of.now_ns() * per_mille / 1000,
         }
     }
 
@@ -93,7 +101,7 @@ impl Clock {
                 // In a time namespace either may be ahead.
                 (1 << 62) + boot_ns() - awake
             }
-            Self::Virtual(_) | Self::Wrong { .. } => 0,
+            Self::Virtual(_) | Self::Wrong { .. } | Self::Drifting { .. } => 0,
         }
     }
 
@@ -104,6 +112,7 @@ impl Clock {
                 let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
                 since.map_or(0, |since| since.as_millis() as u64)
             }
+            Self::Drifting { of, .. } => of.unix_ms(),
             Self::Virtual(_) => VIRTUAL_EPOCH_MS + self.now_ns() / 1_000_000,
             Self::Wrong { ahead_ms, .. } => {
                 (VIRTUAL_EPOCH_MS + self.now_ns() / 1_000_000).saturating_add_signed(*ahead_ms)

@@ -222,8 +222,10 @@ pub struct EndpointConfig {
     pub acks: Acks,
     /// Slots of the kernel log, a power of two. The default and the default slot size take 24 MiB.
     pub log_slots: u32,
-    /// Largest payload in bytes; `None`: what the interface's MTU holds at the opening.
+    /// Largest payload in bytes, up to what a jumbo frame holds; `None`: what the interface's MTU holds at the opening, 1500 at most.
     pub payload_bytes_max: Option<usize>,
+    /// Room of a slot of the kernel log; `None`: the largest payload. A longer Prepare is logged and acknowledged by the process.
+    pub slot_payload_bytes: Option<usize>,
     /// Rounds that may be in flight, in ops; a power of two below 2^19.
     pub quorum_window: u32,
     /// Answers that a leader's kernel can give by itself ([`crate::Endpoint::answers`]): a power of two, of which each takes 1.4 KiB,
@@ -255,6 +257,7 @@ impl EndpointConfig {
             acks: Acks::OnReceipt,
             log_slots: 16 * 1024,
             payload_bytes_max: None,
+            slot_payload_bytes: None,
             quorum_window: 16 * 1024,
             answers: 0,
             busy_poll: Duration::ZERO,
@@ -309,20 +312,26 @@ impl EndpointConfig {
         if self.answers != 0 && (!self.answers.is_power_of_two() || self.answers > 1 << 20) {
             return bad(format!("answers {} is neither 0 nor a power of two up to 2^20", self.answers));
         }
-        if self.payload_bytes_max.is_some_and(|bytes| bytes > self.payload_room(1500)) {
-            return bad(format!(
-                "payload_bytes_max {} exceeds the {} bytes that an MTU of 1500 holds",
-                self.payload_bytes_max.unwrap_or_default(),
-                self.payload_room(1500)
-            ));
+        let room = self.jumbo_room(abi::JUMBO_MTU);
+        for (name, bytes) in
+            [("payload_bytes_max", self.payload_bytes_max), ("slot_payload_bytes", self.slot_payload_bytes)]
+        {
+            if let Some(bytes) = bytes.filter(|bytes| *bytes > room) {
+                return bad(format!("{name} {bytes} exceeds the {room} bytes that an MTU of 9000 holds"));
+            }
         }
         Ok(())
     }
 
-    /// Payload that an IP packet of `mtu` bytes holds behind all headers.
+    /// Payload that an IP packet of `mtu` bytes, 1500 at most, holds behind all headers.
     pub fn payload_room(&self, mtu: usize) -> usize {
+        self.jumbo_room(mtu.min(1500))
+    }
+
+    /// The same, up to a jumbo frame.
+    pub fn jumbo_room(&self, mtu: usize) -> usize {
         let ip = if self.members[0].is_ipv4() { 20 } else { 40 };
-        mtu.min(1500).saturating_sub(ip + 8 + abi::HEADER_BYTES).min(abi::PAYLOAD_BYTES_MAX)
+        mtu.min(abi::JUMBO_MTU).saturating_sub(ip + 8 + abi::HEADER_BYTES)
     }
 }
 
@@ -397,8 +406,10 @@ mod tests {
         c.me = ReplicaId(3);
         assert!(refusal(&c).contains("member 3 of 1"));
         let mut c = config(&["[fd00::1]:1"]);
-        c.payload_bytes_max = Some(1373);
-        assert!(refusal(&c).contains("1372"));
+        c.payload_bytes_max = Some(8873);
+        assert!(refusal(&c).contains("8872"));
+        (c.payload_bytes_max, c.slot_payload_bytes) = (None, Some(8873));
+        assert!(refusal(&c).contains("slot_payload_bytes 8873"));
     }
 
     #[test]

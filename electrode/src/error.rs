@@ -48,7 +48,7 @@ pub enum Error {
     },
     /// The message does not fit; nothing was sent.
     #[error(
-        "message of {bytes} bytes exceeds {max}: split it, or raise `payload_bytes_max` (an MTU of 1500 holds 1392 over IPv4, 1372 over IPv6)"
+        "message of {bytes} bytes exceeds {max}: split it, or raise `payload_bytes_max` (an MTU of 1500 holds 1392 over IPv4, 1372 over IPv6; one of 9000 holds 7500 more)"
     )]
     TooLarge {
         /// Size of the payload.

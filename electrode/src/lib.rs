@@ -87,7 +87,7 @@
 //!   [`config::Backend::Auto`] uses sockets elsewhere, and [`Endpoint::choice`] says why.
 //! - Members on one host and in one network namespace talk over sockets: their packets meet no hook.
 //! - A group has up to 32 members of one address family. A message has up to 1392 bytes over IPv4, 1372 over
-//!   IPv6; a larger one is refused before anything is sent. Fragments, IP options and VLAN tags inside the
+//!   IPv6, and 7500 more in jumbo frames if [`config::EndpointConfig::payload_bytes_max`] says so; a larger one is refused before anything is sent. Fragments, IP options and VLAN tags inside the
 //!   frame are left to the stack.
 //! - An ack promises memory, not disk, unless [`Acks::ByCaller`](config::Acks::ByCaller) leaves it to the process. With
 //!   [`Endpoint::keep_log`] that memory outlives the process.

@@ -239,8 +239,8 @@ fn a_configuration_that_contradicts_itself_opens_nothing() {
     let (_peer, config) = peer_and_config();
     let own: SocketAddr = config.members[0];
     let mut wrong = config.clone();
-    wrong.payload_bytes_max = Some(1393);
-    assert!(refusal(wrong).to_string().contains("1392"));
+    wrong.payload_bytes_max = Some(8893);
+    assert!(refusal(wrong).to_string().contains("8892"));
     let mut wrong = config.clone();
     wrong.members.push(own);
     assert!(refusal(wrong).to_string().contains("share the address"));

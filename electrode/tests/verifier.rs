@@ -131,3 +131,22 @@ fn verification_costs_what_it_did() {
         );
     }
 }
+
+/// With keys the verifier goes round two loops once for each word of a payload.
+#[test]
+fn programs_for_jumbo_frames_stay_far_from_the_kernels_limit() {
+    if !privileged("programs_for_jumbo_frames_stay_far_from_the_kernels_limit") {
+        return;
+    }
+    let mut worst = BTreeMap::new();
+    let is_dear = |params: &elec_params| params.members == 2 && params.answers > 0 && params.log_only == 0;
+    for params in
+        variants().into_iter().filter(is_dear).filter(|params| params.lease_required == params.xdp_generic)
+    {
+        load(
+            elec_params { members: 32, slot_payload_bytes: 8892 - 20 * u32::from(params.ipv6), ..params },
+            &mut worst,
+        );
+    }
+    assert!(worst.values().all(|instructions| (1..=300_000).contains(instructions)), "{worst:?}");
+}

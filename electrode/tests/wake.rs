@@ -96,10 +96,13 @@ fn a_patient_follower_sleeps_until_the_batch_is_there() {
     // A datagram wakes it in any case: a gap, here.
     woken_by(&mut follower, Patience::Batch(10), || leader.prepare_ops(to, [30]));
     seen.until(&mut follower, "the gap", |s| s.gaps == [(25, 29)]);
-    // And what early batches wait for, too.
-    woken_by(&mut follower, Patience::Batch(10), || leader.prepare_ops(to, [26]));
-    seen.poll(&mut follower);
-    assert_eq!(seen.log.last().unwrap().first, 26);
+    // And the op that early batches wait for, but none before it.
+    assert!(follower.arm(Patience::Batch(10)));
+    leader.prepare_ops(to, 26..=28);
+    wait_until("they are logged", || follower.stats().unwrap().kernel(Verdict::TxAck) == 28);
+    assert_eq!(follower.stats().unwrap().kernel(Verdict::Rang), rang);
+    woken_by(&mut follower, Patience::Batch(10), || leader.prepare_ops(to, [29]));
+    seen.until(&mut follower, "the early one", |s| s.log.last().unwrap().first == 30);
 }
 
 #[test]

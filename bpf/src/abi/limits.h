@@ -26,6 +26,9 @@
 #define ELEC_HDR_BYTES 80
 #define ELEC_PAYLOAD_BYTES_MAX 1392
 
+/* The same in a jumbo frame, with an MTU of 9000. */
+#define ELEC_JUMBO_BYTES_MAX 8892
+
 /* Header of a log slot; the payload follows it. */
 #define ELEC_SLOT_HDR_BYTES 64
 

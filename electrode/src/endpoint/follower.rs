@@ -120,6 +120,11 @@ impl Follower {
         !self.early.is_empty()
     }
 
+    /// The op before the first of them.
+    pub fn gap_end(&self) -> Option<OpNumber> {
+        self.early.first_key_value().map(|(first, _)| OpNumber(first - 1))
+    }
+
     /// Remembers an ack. Acks are cumulative (F9), so within one round tag the latest says all; rounds with
     /// tags of their own are answered one by one.
     fn ack(&mut self, header: Header) {
@@ -148,8 +153,7 @@ impl Follower {
     /// A gap that has not been reported: (held, last missing op). Looked for at every poll, for closing one
     /// may show the next.
     pub fn take_gap(&mut self) -> Option<(OpNumber, OpNumber)> {
-        let (first, _) = self.early.first_key_value()?;
-        let missing = OpNumber(first - 1);
+        let missing = self.gap_end()?;
         if missing <= self.held || self.reported == Some(missing) {
             return None;
         }

@@ -28,14 +28,14 @@ impl Paths {
 
     /// For ways that hold everything.
     pub(super) fn wide(config: &EndpointConfig) -> Self {
-        Self { payload_bytes: config.payload_room(1500), ..Self::default() }
+        Self { payload_bytes: config.jumbo_room(usize::MAX), ..Self::default() }
     }
 
     pub(super) fn look(&mut self, config: &EndpointConfig) {
         let Some(mtu) = &self.mtu else { return };
         // A member without a way gets nothing, so nothing is too long for it.
         let known = config.peers().iter().filter_map(|peer| mtu.to(config.members[peer.index()]).ok()).min();
-        self.payload_bytes = config.payload_room(known.unwrap_or(1500));
+        self.payload_bytes = config.jumbo_room(known.unwrap_or(1500));
     }
 
     /// Those of some members whom a payload does not reach in one piece, and how long one may be that does.

@@ -6,7 +6,7 @@
 use zerocopy::IntoBytes;
 
 use super::Endpoint;
-use crate::abi::{HEADER_BYTES, Header, MEMBERS_MAX, PAYLOAD_BYTES_MAX};
+use crate::abi::{HEADER_BYTES, Header, JUMBO_BYTES_MAX, MEMBERS_MAX};
 use crate::types::{ReplicaId, ReplicaSet};
 
 /// Before each piece. An earlier release takes it for an application's message, and may meet any bytes at the cut: no message of ours
@@ -38,7 +38,7 @@ impl Pieces {
         } else if at != begun.bytes.len() as u64 || count != begun.count.wrapping_add(1) {
             return None;
         }
-        if begun.bytes.len() + payload.len() > HEADER_BYTES + PAYLOAD_BYTES_MAX {
+        if begun.bytes.len() + payload.len() > HEADER_BYTES + JUMBO_BYTES_MAX {
             return None;
         }
         begun.bytes.extend_from_slice(payload);
@@ -106,7 +106,7 @@ mod tests {
         assert_eq!(join(piece(0, 5, 8), b"ijk"), None);
         assert_eq!(join(piece(3, 5, 9), b"lm"), Some(b"ijklm".to_vec()));
         assert_eq!(join(piece(5, 5, 10), b""), None, "nothing is begun");
-        assert_eq!(join(piece(0, u64::MAX, 10), &[0; 1400]), None);
-        assert_eq!(join(piece(1400, u64::MAX, 11), &[0; 1400]), None, "longer than any datagram");
+        assert_eq!(join(piece(0, 9000, 10), &[0; 4500]), None);
+        assert_eq!(join(piece(4500, 9000, 11), &[0; 4500]), None, "longer than any datagram");
     }
 }

@@ -25,6 +25,7 @@ type Staged = [Range<usize>; 2];
 pub(super) struct Burst {
     /// The last of them, and who gets it.
     staged: Staged,
+    last: OpNumber,
     targets: ReplicaSet,
     count: usize,
 }
@@ -61,6 +62,7 @@ impl Endpoint {
         if let Some(before) = self.burst.take()
             && !round.independent
             && before.count < BURST_MAX
+            && before.last.next() == round.first
             && before.targets.difference(round.targets).is_empty()
         {
             for staged in before.staged.iter().filter(|staged| !staged.is_empty()) {
@@ -68,7 +70,7 @@ impl Endpoint {
             }
             count = before.count + 1;
         }
-        self.burst = Some(Burst { staged, targets: round.targets, count });
+        self.burst = Some(Burst { staged, last: round.last, targets: round.targets, count });
     }
 
     /// Sends a Prepare again, identical in what defines the op (L6), to each of `targets` by itself: through
@@ -78,7 +80,9 @@ impl Endpoint {
     pub fn resend(&mut self, round: &Round, targets: ReplicaSet, payload: &[u8]) -> Result<()> {
         self.check_round(round, payload)?;
         let header = self.prepare_header(round, payload.len());
-        self.queue_each(header, payload, targets.intersection(self.config.peers()));
+        let targets = targets.intersection(self.config.peers());
+        let staged = self.queue_each(header, payload, targets);
+        self.join_burst(&Round { targets, ..*round }, [0..0, staged]);
         Ok(())
     }
 

@@ -19,7 +19,7 @@ const QUIET_EVENTS: usize = 4;
 pub enum Patience {
     /// As soon as the kernel logs or learns anything.
     Eager,
-    /// Once this many ops have been logged; commits and single ops wait for the timeout.
+    /// Once this many ops have been logged, or a hole is closed; commits and single ops wait for the timeout.
     Batch(u64),
 }
 
@@ -56,12 +56,10 @@ impl Endpoint {
                         at_commit: Some(self.follower.commit.next()),
                         on_quorum: false,
                     },
-                    // A hole in the log is what the early batches wait for.
-                    Patience::Batch(_) if self.follower.waits_for_gap() => {
-                        Wake { at_op: Some(next), ..Wake::default() }
-                    }
                     Patience::Batch(ops) => {
                         let at = crate::types::OpNumber(self.follower.held.0 + ops);
+                        // Early batches wait for the end of a hole, and for no op before it: a ring costs more than an op.
+                        let at = self.follower.gap_end().map_or(at, |end| end.max(next).min(at));
                         Wake { at_op: Some(at), ..Wake::default() }
                     }
                 }

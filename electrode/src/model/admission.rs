@@ -5,7 +5,7 @@
 use super::frame::{self, Datagram};
 use super::ingress::{At, Next, Run};
 use super::{Kernel, vote};
-use crate::abi::{self, Kind, Verdict};
+use crate::abi::{Kind, Verdict};
 use crate::auth::tag;
 use crate::rules;
 use crate::types::ReplicaId;
@@ -39,7 +39,7 @@ impl Run {
         self.datagram = Some(datagram);
         let (header, payload) = self.packet();
         let named = usize::from(header.sender) < kernel.config.members.len();
-        if !kernel.params.authenticated || !named || payload.len() > abi::PAYLOAD_BYTES_MAX {
+        if !kernel.params.authenticated || !named || payload.len() > kernel.params.room() {
             return self.ask(kernel);
         }
         if header.sender == kernel.params.me.0 {
@@ -74,7 +74,7 @@ impl Run {
 
     /// Steps 10 and 11, behind which a packet is believed.
     fn verify(&mut self, kernel: &Kernel) -> Next {
-        self.verify_checksum()?;
+        self.verify_checksum(kernel)?;
         if kernel.params.authenticated { Ok(At::CheckTag) } else { self.admitted() }
     }
 
@@ -104,8 +104,8 @@ impl Run {
 
     /// Step 10. The whole datagram at once; the C program may sum a Prepare's payload while it copies it,
     /// as long as nothing is published before and the verdict is the same.
-    fn verify_checksum(&self) -> Result<(), Verdict> {
-        if self.packet().1.len() > abi::PAYLOAD_BYTES_MAX {
+    fn verify_checksum(&self, kernel: &Kernel) -> Result<(), Verdict> {
+        if self.packet().1.len() > kernel.params.room() {
             return Err(Verdict::PassTooLarge);
         }
         if self.datagram().checksum_is_right(&self.frame) { Ok(()) } else { Err(Verdict::DropChecksum) }

@@ -50,6 +50,13 @@ pub struct Params {
     pub swap_tries: u32,
 }
 
+impl Params {
+    /// The longest payload that is looked at (`elec_room`).
+    pub(super) fn room(&self) -> usize {
+        crate::abi::PAYLOAD_BYTES_MAX.max(self.slot_payload_bytes as usize)
+    }
+}
+
 /// Looks at a busy log before a packet is given to user space (`ELEC_BUSY_TRIES`).
 pub const BUSY_TRIES: u32 = 32;
 /// Compare-and-swaps lost to other CPUs before a packet is given to user space (`ELEC_SWAP_TRIES`).

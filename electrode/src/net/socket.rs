@@ -20,7 +20,7 @@ use self::outbox::Outbox;
 /// Messages taken from the socket by one call: datagrams, or rows of them that came as one.
 pub const BATCH: usize = 64;
 /// Room for one datagram; larger ones are dropped and counted.
-const DATAGRAM_BYTES_MAX: usize = 2048;
+const DATAGRAM_BYTES_MAX: usize = crate::abi::JUMBO_MTU;
 /// Asked of the kernel for each direction; it may grant less to the unprivileged.
 const SOCKET_BUFFER_BYTES: usize = 4 << 20;
 

@@ -104,7 +104,7 @@ fn check(config: &ClusterConfig) {
     let room = if config.is_ipv6() { PAYLOAD_BYTES_MAX_IPV6 } else { PAYLOAD_BYTES_MAX_DEFAULT };
     assert!((PAYLOAD_BYTES_MIN..=room).contains(&payload_bytes));
     assert!(
-        u64::from(config.log_slots) * u64::from(payload_bytes) <= LOG_BYTES_MAX,
+        u64::from(config.log_slots) * u64::from(config.prepare_bytes_max()) <= LOG_BYTES_MAX,
         "locked memory is bounded"
     );
     assert!(config.replicas.iter().all(|replica| replica.port() != 0 && !replica.ip().is_multicast()));

@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use clap::Args;
 
 use super::choices::{BackendChoice, FastPathArgs, Switch};
-use super::values::{client_count, log_slots, replica_count, seconds};
+use super::values::{client_count, log_slots, mtu, replica_count, seconds};
 use crate::lab::report::Batch;
-use electrode_replica::node::config::{Durability, LOG_SLOTS_DEFAULT};
+use electrode_replica::node::config::{Durability, LOG_SLOTS_DEFAULT, MTU_DEFAULT};
 
 /// Options of `bench`.
 #[derive(Debug, Args)]
@@ -54,6 +54,9 @@ pub struct BenchArgs {
     /// ops that may be in flight, is as small.
     #[arg(long, value_delimiter = ',', default_values_t = [LOG_SLOTS_DEFAULT], value_parser = log_slots)]
     pub log_slots: Vec<u32>,
+    /// Longest packets between replicas: above 1500, and up to 9000, Prepares are jumbo frames.
+    #[arg(long, value_name = "BYTES", value_delimiter = ',', default_values_t = [MTU_DEFAULT], value_parser = mtu)]
+    pub mtu: Vec<u32>,
     /// Have ebpf run with each of the offloads alone, too.
     #[arg(long)]
     pub each_offload: bool,

@@ -5,8 +5,9 @@ use std::path::PathBuf;
 use clap::Args;
 
 use super::choices::GroupArgs;
-use super::values::replica_count;
+use super::values::{mtu, replica_count};
 use crate::lab::report::Batch;
+use electrode_replica::node::config::MTU_DEFAULT;
 
 /// Options of `cluster`.
 #[derive(Debug, Args)]
@@ -20,6 +21,9 @@ pub struct ClusterArgs {
     /// Requests in a Prepare: 1 or auto.
     #[arg(long, default_value = "auto")]
     pub batch: Batch,
+    /// Longest packet between replicas: above 1500, and up to 9000, Prepares are jumbo frames.
+    #[arg(long, value_name = "BYTES", default_value_t = MTU_DEFAULT, value_parser = mtu)]
+    pub mtu: u32,
     /// Replica i serves Redis clients on this port plus i, on the loopback address.
     #[arg(long, value_name = "PORT", default_value_t = 7000)]
     pub resp_port: u16,
@@ -42,7 +46,7 @@ pub struct ClusterArgs {
     /// now: one after the other, so that clients are served all the time. Returns once all serve again; Ctrl-C spares those
     /// whose turn has not come.
     #[arg(long, requires = "data_dir", conflicts_with_all = [
-        "replicas", "backend", "offloads", "hook", "durability", "batch", "resp_port", "ready_file", "restart_after_ms",
+        "replicas", "backend", "offloads", "hook", "durability", "batch", "mtu", "resp_port", "ready_file", "restart_after_ms",
         "authenticated", "user",
     ])]
     pub rolling_restart: bool,

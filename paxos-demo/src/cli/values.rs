@@ -1,6 +1,6 @@
 //! Values on the command line, each with what is wrong with it.
 
-use electrode_replica::node::config::{PAYLOAD_BYTES_MAX_DEFAULT, slot_bytes};
+use electrode_replica::node::config::{MTU_DEFAULT, MTU_MAX, PAYLOAD_BYTES_MAX_DEFAULT, slot_bytes};
 
 /// Fewest slots of a log.
 const LOG_SLOTS_MIN: u32 = 16;
@@ -43,6 +43,13 @@ pub(super) fn group_count(text: &str) -> Result<u16, String> {
     match number(text)? {
         count @ 1..=32 => Ok(count),
         count => Err(format!("{count} groups: use 1 to 32")),
+    }
+}
+
+pub(super) fn mtu(text: &str) -> Result<u32, String> {
+    match number(text)? {
+        bytes @ MTU_DEFAULT..=MTU_MAX => Ok(bytes),
+        bytes => Err(format!("an MTU of {bytes}: use {MTU_DEFAULT} to {MTU_MAX}")),
     }
 }
 

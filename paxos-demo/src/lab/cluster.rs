@@ -117,6 +117,7 @@ impl Cluster {
         config.kernel_reads = spec.kernel_reads;
         config.timeouts = spec.timeouts;
         config.log_slots = spec.log_slots;
+        config.mtu = spec.mtu;
         config.quorum_window = config.quorum_window.min(spec.log_slots);
         config.key_file = spec.authenticated.then(|| KEY_FILE.into());
         // A file with errors is refused here, with the line, and not by each of the replicas.

@@ -38,6 +38,7 @@ fn show(args: &DemoArgs, stop: &Stop) -> Result<u8, BenchError> {
                 durability: Durability::Memory,
                 authentication: args.authenticated,
                 log_slots: LOG_SLOTS_DEFAULT,
+                mtu: None,
             };
             backends.iter().map(move |&backend| RunSpec {
                 backend,

@@ -189,6 +189,7 @@ fn settings(args: &LoadArgs, config: &ClusterConfig, replicas: usize) -> Vec<Set
         durability: config.durability,
         authentication: config.key_file.is_some(),
         log_slots: config.log_slots,
+        mtu: super::report::jumbo(config.mtu),
         reads: None,
         no_leases: !config.read_leases,
         no_kernel_reads: !config.kernel_reads,

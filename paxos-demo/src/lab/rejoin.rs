@@ -60,6 +60,8 @@ pub struct Rejoin {
     pub meanwhile_us: Latency,
     /// The median of each second's 99th percentile, before and meanwhile; 0 without a whole second.
     pub usual_p99_us: [f64; 2],
+    /// Each second's 99th percentile, before and meanwhile.
+    pub p99_by_second_us: [Vec<f64>; 2],
     /// From its start until it had everything.
     pub seconds: f64,
     /// Resident memory of the leader when it began, and the most since.
@@ -93,6 +95,8 @@ pub fn run(args: &RejoinArgs, stop: &Stop) -> Result<u8, BenchError> {
             meanwhile_us: Latency::of(&meanwhile.latency),
             usual_p99_us: [&before, &meanwhile]
                 .map(|window| round(median(&window.p99_by_second).unwrap_or_default() / 1e3, 1)),
+            p99_by_second_us: [&before, &meanwhile]
+                .map(|window| window.p99_by_second.iter().map(|ns| round(ns / 1e3, 0)).collect()),
             seconds: round(seconds, 2),
             leader_mb,
             errors: before.errors + meanwhile.errors,
@@ -192,7 +196,7 @@ fn resident_mb(pid: u32) -> std::io::Result<u64> {
 fn text(report: &RejoinReport) -> String {
     let ratio = |rejoin: &Rejoin| rejoin.meanwhile_us.p99 / rejoin.before_us.p99.max(0.1);
     let row = |rejoin: &Rejoin| {
-        let Rejoin { before_us, meanwhile_us, usual_p99_us, seconds, leader_mb, errors } = rejoin;
+        let Rejoin { before_us, meanwhile_us, usual_p99_us, seconds, leader_mb, errors, .. } = rejoin;
         vec![
             short(before_us.p50),
             short(meanwhile_us.p50),

@@ -9,7 +9,7 @@ mod summary;
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 
-use electrode_replica::node::config::{Batching, Durability, LOG_SLOTS_DEFAULT};
+use electrode_replica::node::config::{Batching, Durability, LOG_SLOTS_DEFAULT, MTU_DEFAULT};
 
 pub use self::pairs::{Pairs, Repeat};
 pub use self::summary::{Series, Summary, name, series, summarise};
@@ -121,6 +121,9 @@ pub struct Setting {
     /// Slots of a replica's log.
     #[serde(default = "log_slots_default")]
     pub log_slots: u32,
+    /// Of jumbo frames between replicas; none: 1500.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mtu: Option<u32>,
     /// Of a hundred requests so many read; none: one in eight, and some delete.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reads: Option<u8>,
@@ -133,6 +136,11 @@ pub struct Setting {
     /// Each request was a packet of its own, as those of clients with a socket each.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub apart: bool,
+}
+
+/// An MTU as a [`Setting`] has it.
+pub fn jumbo(mtu: u32) -> Option<u32> {
+    (mtu != MTU_DEFAULT).then_some(mtu)
 }
 
 fn log_slots_default() -> u32 {
@@ -154,6 +162,9 @@ impl std::fmt::Display for Setting {
         }
         if self.log_slots != LOG_SLOTS_DEFAULT {
             write!(f, ", {} slots", self.log_slots)?;
+        }
+        if let Some(mtu) = self.mtu {
+            write!(f, ", MTU {mtu}")?;
         }
         if let Some(percent) = self.reads {
             write!(f, ", {percent} % reads")?;

@@ -32,7 +32,7 @@ impl World {
     fn meet_ghosts(&mut self, node: usize, frame: &Frame) -> bool {
         for ghost in 0..self.nodes[node].ghosts.len() {
             let kernel = &mut self.nodes[node].ghosts[ghost];
-            kernel.control.virtual_now_ns = self.now;
+            kernel.control.virtual_now_ns = self.weather.time_of(node, self.now);
             let outcome = kernel.process(frame);
             match outcome.action {
                 Action::Pass => {}
@@ -135,7 +135,7 @@ impl World {
         let now = self.now;
         let machine = &mut self.nodes[node];
         let Some(mut run) = machine.cpus[cpu].run.take() else { return true };
-        machine.kernel.control.virtual_now_ns = now;
+        machine.kernel.control.virtual_now_ns = self.weather.time_of(node, now);
         let before = machine.kernel.gate();
         let step = run.step(&mut machine.kernel);
         self.trace.mix(&[node as u64, cpu as u64, machine.kernel.control.gate]);

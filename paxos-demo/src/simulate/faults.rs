@@ -100,7 +100,7 @@ impl World {
             Fault::Leave => {
                 if self.may_lose(node) {
                     self.trace.line(now, |line| line.push_str(&format!("r{node} is asked to leave")));
-                    self.nodes[node].leaves_by = Some(now + LEAVE_NS_MAX);
+                    self.nodes[node].leaves_by = Some(self.weather.time_of(node, now) + LEAVE_NS_MAX);
                 }
             }
             Fault::Gone => {

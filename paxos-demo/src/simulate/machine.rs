@@ -115,7 +115,7 @@ pub(super) struct Machine {
     pub life: u32,
     /// The process shall die at this many more effects.
     pub dies_in: Option<u32>,
-    /// It was asked to stop, and ends once another one leads, or then.
+    /// It was asked to stop, and ends once another one leads, or then by its clock.
     pub leaves_by: Option<u64>,
     /// It was killed while it was interrupted.
     pub doomed: bool,
@@ -208,7 +208,7 @@ pub(super) fn memory(
         config_hash: auth::config_hash(config.config_hash(), weather.authenticated),
         group: config.group,
         slots: config.log_slots,
-        slot_payload_bytes: config.payload_bytes_max,
+        slot_payload_bytes: weather.slot_bytes(id, incarnation) as u32,
         window: config.quorum_window,
         incarnation,
         own: config.replicas[id],

@@ -20,7 +20,7 @@ use super::run::panic_message;
 use super::transport::SimTransport;
 use super::votes;
 use super::watched_path::WatchedPath;
-use super::weather::{MS, Times, US};
+use super::weather::{MS, PAYLOAD_BYTES, Times, US};
 use super::whole::Programs;
 use super::world::{Happening, Shared, World, lock};
 use crate::driver::{Driver, DriverError, Observer};
@@ -124,7 +124,8 @@ impl World {
         endpoint.offloads = OFFLOADS;
         endpoint.answers = ANSWERS;
         endpoint.log_slots = config.log_slots;
-        endpoint.payload_bytes_max = Some(config.payload_bytes_max as usize);
+        endpoint.payload_bytes_max = Some(PAYLOAD_BYTES[1]);
+        endpoint.slot_payload_bytes = Some(self.weather.slot_bytes(node, incarnation));
         endpoint.quorum_window = config.quorum_window;
         if self.weather.durability == Durability::Disk {
             endpoint.acks = Acks::ByCaller;
@@ -138,6 +139,7 @@ impl World {
         replica.observers = self.listed_by(node) - self.weather.voters();
         replica.kernel_answers = true;
         replica.payload_bytes_max = self.config.payload_bytes_max as usize;
+        replica.jumbo_bytes_max = self.weather.slot_bytes(node, incarnation);
         replica.batching = if self.weather.batch_one { Batching::One } else { Batching::Auto };
         replica.pipeline_batches = self.weather.pipeline_batches;
         replica.window_ops = u64::from(self.config.quorum_window) / 2;
@@ -284,6 +286,7 @@ pub(super) fn start(shared: &Shared, node: usize) {
         Some((wrong, ahead_ms)) if wrong == node => Clock::Wrong { now: world.clock(), ahead_ms },
         _ => Clock::Virtual(world.clock()),
     };
+    let clock = Clock::Drifting { of: Box::new(clock), per_mille: world.weather.speed_of(node) };
     let path = match fast_path(shared, &mut world, &endpoint) {
         Ok(path) => path,
         Err(error) => {
@@ -338,7 +341,7 @@ fn fast_path(
     }
     world.nodes[node].kernel.config.members.clone_from(&members);
     let inner: Box<dyn FastPath> = if world.programs == Programs::Bytecode {
-        let (object, path) = bytecode::load(world.seed, config, world.now)?;
+        let (object, path) = bytecode::load(world.seed, config, world.weather.time_of(node, world.now))?;
         world.nodes[node].object = Some(object);
         path
     } else {
@@ -388,7 +391,8 @@ pub(super) fn step(shared: &Shared, node: usize) {
             machine.process = Process::Asleep(driver);
             let awake = machine.rang || !machine.inbox.is_empty();
             let pause = world.rng.u64(2 * US..20 * US);
-            let at = world.now + if awake { pause } else { sleep.unwrap_or(0).max(pause) };
+            let sleep = (sleep.unwrap_or(0) * 1000).div_ceil(world.weather.speed_of(node));
+            let at = world.now + if awake { pause } else { sleep.max(pause) };
             world.wake(node, at);
         }
         Ok(Err(error)) => {

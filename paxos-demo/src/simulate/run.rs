@@ -186,7 +186,7 @@ pub(super) fn cluster_config(weather: &Weather) -> ClusterConfig {
     config.durability = weather.durability;
     config.log_slots = weather.log_slots;
     config.quorum_window = weather.quorum_window;
-    config.payload_bytes_max = 256;
+    config.payload_bytes_max = super::weather::PAYLOAD_BYTES[0] as u32;
     config.timeouts.client_retry_ms = 10;
     config.timeouts.request_timeout_ms = weather.patience_ms;
     config

@@ -25,6 +25,11 @@ impl Odds {
     }
 }
 
+/// Payload of a plain frame, and of a jumbo frame.
+pub(super) const PAYLOAD_BYTES: [usize; 2] = [256, 700];
+/// By how many thousandths a clock is fast or slow: two differ by nearly as much as leases allow for (L12).
+const DRIFT: u64 = 30;
+
 const YEAR_MS: i64 = 365 * 86_400_000;
 
 /// What most seeds are without. It is drawn apart, so that those keep their course whatever is added here.
@@ -46,6 +51,8 @@ struct Rare {
     vote_every_ns: u64,
     watches: bool,
     grows: bool,
+    fast_clocks: Option<u32>,
+    jumbo: bool,
 }
 
 impl Rare {
@@ -74,6 +81,8 @@ impl Rare {
             vote_every_ns: [0, 0, 0, 60 * MS, 200 * MS][rng.usize(0..5)],
             watches: rng.u8(0..5) == 0,
             grows: rng.u8(0..3) > 0,
+            fast_clocks: (rng.u8(0..4) == 0).then_some(rng.u32(..)),
+            jumbo: rng.u8(0..6) == 0,
         }
     }
 }
@@ -143,6 +152,10 @@ pub(super) struct Weather {
     pub grows: bool,
     /// A machine whose time of day is ahead by so many milliseconds.
     pub wrong_clock: Option<(usize, i64)>,
+    /// Clocks of these machines, a bit each, run fast, and those of the others slowly; `None`: all are alike.
+    pub fast_clocks: Option<u32>,
+    /// Replicas ask for jumbo frames, in most of their lives.
+    pub jumbo: bool,
     /// How long a killed replica stays away at most.
     pub away_ns_max: u64,
     /// A process is interrupted at an effect.
@@ -221,6 +234,8 @@ impl Weather {
             grows: rare.grows && rare.vote_every_ns > 0,
             watches: rare.watches && rare.gone_every_ns == 0,
             wrong_clock: rare.wrong_clock,
+            fast_clocks: rare.fast_clocks,
+            jumbo: rare.jumbo,
             away_ns_max: [5 * MS, 60 * MS, 300 * MS][rng.usize(0..3)],
             interrupt: pick(rng, &[0, 400, 100, 30]),
             interrupt_ns_max: [100 * US, 2 * MS, 20 * MS][rng.usize(0..3)],
@@ -239,6 +254,21 @@ impl Weather {
     /// Members with a vote.
     pub(super) fn voters(&self) -> usize {
         self.members - self.observers
+    }
+
+    /// What a machine's clock counts in a thousand nanoseconds.
+    pub(super) fn speed_of(&self, node: usize) -> u64 {
+        self.fast_clocks.map_or(1000, |fast| if fast >> node & 1 == 1 { 1000 + DRIFT } else { 1000 - DRIFT })
+    }
+
+    /// What it says at this time.
+    pub(super) fn time_of(&self, node: usize, now: u64) -> u64 {
+        now * self.speed_of(node) / 1000
+    }
+
+    /// Room of a replica's log slots in one of its lives.
+    pub(super) fn slot_bytes(&self, node: usize, incarnation: u32) -> usize {
+        PAYLOAD_BYTES[usize::from(self.jumbo && !(incarnation as usize + node).is_multiple_of(8))]
     }
 
     /// The faults are over: what is left is a machine that works, and whoever plays back what it recorded.

@@ -48,7 +48,7 @@ impl World {
         while let Some(frame) = self.next_frame(node, cpu) {
             let machine = &mut self.nodes[node];
             let before = machine.kernel.gate();
-            let outcome = match machine.judge(&frame, self.now) {
+            let outcome = match machine.judge(&frame, self.weather.time_of(node, self.now)) {
                 Ok(outcome) => outcome,
                 Err(error) => return self.violate(Err(bytecode::failed(node, &error))),
             };

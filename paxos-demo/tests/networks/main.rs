@@ -22,6 +22,7 @@ macro_rules! over_both {
 
 #[path = "../common/mod.rs"]
 mod common;
+mod jumbo;
 mod mtu;
 mod rules;
 

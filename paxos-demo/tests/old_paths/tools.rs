@@ -59,6 +59,7 @@ fn run(backend: &str, rps: f64) -> Run {
             no_leases: false,
             no_kernel_reads: false,
             apart: false,
+            mtu: None,
             replicas: 3,
             clients: 1,
             rate_rps: None,

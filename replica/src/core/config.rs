@@ -37,6 +37,8 @@ pub struct ReplicaConfig {
     pub config_hash: u64,
     /// Largest payload of a datagram.
     pub payload_bytes_max: usize,
+    /// If it is more: so long may Prepares be, while every member says that they reach it.
+    pub jumbo_bytes_max: usize,
     /// Requests that may be accepted and not yet committed; must be below the endpoint's quorum window (L1).
     pub window_ops: u64,
     /// How many requests share a Prepare.
@@ -148,6 +150,7 @@ impl ReplicaConfig {
             config_hash,
             // What fits over IPv6 as well, so that a group may mix both.
             payload_bytes_max: abi::PAYLOAD_BYTES_MAX - 20,
+            jumbo_bytes_max: 0,
             window_ops: WINDOW_OPS,
             batching: Batching::Auto,
             pipeline_batches: 4,
@@ -219,7 +222,7 @@ impl ReplicaConfig {
         self.payload_bytes_max - PEER_MESSAGE_ROOM
     }
 
-    /// Largest payload of a Prepare: state transfer must be able to send it on.
+    /// Largest payload of a Prepare that is no jumbo frame: state transfer must be able to send it on.
     pub fn batch_bytes_max(&self) -> usize {
         self.payload_bytes_max - PEER_MESSAGE_ROOM
     }

@@ -120,6 +120,12 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
+    /// Ops that a follower has asked for and waits for: once they are there, it has more to ask.
+    pub(crate) fn ops_asked_for(&self) -> Option<u64> {
+        let Role::Follower(follower) = &self.role else { return None };
+        follower.asked_upto.0.checked_sub(self.log.last_op().0).filter(|ops| *ops > 0)
+    }
+
     /// The leader says that every member holds these ops: nobody will ask for them.
     pub(super) fn on_stable(&mut self, from: ReplicaId, view: View, op: OpNumber) {
         let by_leader = from == self.leader() && view == self.view;

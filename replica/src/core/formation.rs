@@ -330,6 +330,8 @@ impl<M: StateMachine> Replica<M> {
             // L12: whatever it led is over, and what it promised in that life the new one may not know.
             self.has_left(peer, View(u64::MAX));
             self.lose_lease();
+            self.reach.forget_jumbo(peer);
+            self.fit_batches();
         }
         self.outbox.push(Action::ExpectIncarnation { peer, incarnation });
         if let Role::Leader(leader) = &mut self.role {

@@ -42,6 +42,7 @@ pub struct Log {
     entries: VecDeque<LogEntry>,
     last_op: OpNumber,
     payload_bytes: usize,
+    longest_payload_bytes: usize,
     /// What ops that are still there say of who votes.
     electorates: Vec<Electorate>,
 }
@@ -62,6 +63,11 @@ impl Log {
         self.payload_bytes
     }
 
+    /// Bytes of the longest payload that ever was here.
+    pub(super) fn longest_payload_bytes(&self) -> usize {
+        self.longest_payload_bytes
+    }
+
     /// Number of batches.
     pub fn len(&self) -> usize {
         self.entries.len()
@@ -79,6 +85,7 @@ impl Log {
         }
         self.last_op = entry.last;
         self.payload_bytes += entry.payload.len();
+        self.longest_payload_bytes = self.longest_payload_bytes.max(entry.payload.len());
         if let Some(voters) = batch::voters(&entry.payload) {
             self.electorates.push(Electorate::new(entry.first, voters));
         }

@@ -1,7 +1,9 @@
 //! How long a datagram may be that reaches the members in one piece. Networks differ, and change while a group runs; what is longer
 //! is cut by the kernel, which no fast path takes, or is dropped by an interface that takes less than its neighbours send.
 //!
-//! Each member tells the others what reaches it, and a leader makes no batch longer than what reaches all of them.
+//! Each member tells the others what reaches it, and a leader makes no batch longer than what reaches all of them. Who says
+//! nothing takes plain frames. Jumbo frames are for batches alone, and every member can take them, if only slowly and in fragments: so
+//! those of a log stay within reach when a member no longer asks for them.
 
 use super::{Replica, Role};
 use crate::machine::StateMachine;
@@ -9,12 +11,13 @@ use crate::wire::message::{PEER_MESSAGE_ROOM, TRAVEL_BYTES};
 use crate::wire::peer::PeerMessage;
 use electrode::types::{OpNumber, ReplicaId};
 
-/// The longest payload that reaches each member, as far as it is known here; a member that says nothing takes all.
+/// The longest payload that reaches each member, as far as it is known here; a member that says nothing takes `most`.
 #[derive(Debug)]
 pub(super) struct Reach {
     payload_bytes: Vec<usize>,
+    /// Of a plain frame.
     most: usize,
-    /// The others were told of less than everything once, and must hear of more.
+    /// The others were told of something else once, and must hear of every change.
     told: bool,
 }
 
@@ -38,7 +41,18 @@ impl Reach {
         self.of(from).min(self.of(to)) - PEER_MESSAGE_ROOM
     }
 
-    /// What reaches every member, and so the clients beside them.
+    /// A member begins a new life, perhaps with another configuration.
+    pub(super) fn forget_jumbo(&mut self, member: ReplicaId) {
+        let bytes = &mut self.payload_bytes[member.index()];
+        *bytes = self.most.min(*bytes);
+    }
+
+    /// What a batch may take.
+    fn of_batches(&self) -> usize {
+        self.payload_bytes.iter().copied().min().unwrap_or(0).max(self.of_all())
+    }
+
+    /// What reaches every member in a plain frame, and so the clients beside them.
     pub fn of_all(&self) -> usize {
         (0..self.payload_bytes.len())
             .map(|member| self.of(ReplicaId(member as u8)))
@@ -51,9 +65,10 @@ impl<M: StateMachine> Replica<M> {
     /// The longest payload that travels between this member and the others in one piece.
     pub fn set_reach(&mut self, payload_bytes: usize) {
         let me = self.config.me;
+        let payload_bytes = payload_bytes.min(self.reach.most.max(self.config.jumbo_bytes_max));
         if self.reach.payload_bytes[me.index()] != payload_bytes {
             self.reach.payload_bytes[me.index()] = payload_bytes;
-            self.reach.told |= payload_bytes < self.reach.most;
+            self.reach.told |= payload_bytes != self.reach.most;
             self.fit_batches();
             if let Some(message) = self.own_reach() {
                 self.send_to_others(&message);
@@ -89,7 +104,13 @@ impl<M: StateMachine> Replica<M> {
 
     /// The longest payload of a Prepare now: state transfer must be able to send it on.
     pub fn batch_bytes_max(&self) -> usize {
-        self.reach.of_all() - PEER_MESSAGE_ROOM
+        self.reach.of_batches() - PEER_MESSAGE_ROOM
+    }
+
+    /// The longest payload that this member may have to send to another.
+    pub(crate) fn datagram_bytes_max(&self) -> usize {
+        let logged = self.log.longest_payload_bytes() + PEER_MESSAGE_ROOM;
+        self.reach.most.max(self.config.jumbo_bytes_max).max(logged)
     }
 
     /// The last op that can reach a member in a snapshot alone; 0 if there is none.
@@ -105,6 +126,9 @@ impl<M: StateMachine> Replica<M> {
     /// The next op for a member that holds those up to `have`, if the batch is too long to reach it. What is applied is in a
     /// snapshot, which comes in shorter pieces.
     pub(super) fn out_of_reach(&self, member: ReplicaId, have: OpNumber) -> Option<OpNumber> {
+        if self.reach.of(member) == self.reach.most {
+            return None;
+        }
         let room = self.reach.of(member) - PEER_MESSAGE_ROOM;
         let entry = self.log.entries_from(have.next()).next()?;
         (entry.payload.len() > room && entry.last <= self.applied).then_some(entry.last)

@@ -18,11 +18,10 @@ use electrode::types::{OpNumber, ReplicaId, ReplicaSet};
 /// Batches that leave at once for one who misses many, and the time until more do.
 const AT_ONCE: usize = 32;
 const PAUSE_NS: u64 = 100_000;
-/// One who lacks more committed ops than so many answers hold is far behind. While others commit he gets so many ops for each new one, and
-/// so many batches at least.
+/// One who lacks more committed ops than so many answers hold is far behind. While others commit he is owed three ops for two new ones.
 const FAR_ANSWERS: u64 = 16;
-const OPS_FOR_ONE: u64 = 2;
-const AT_LEAST: usize = 3;
+/// What he is owed is spread over so many portions: after a pause many ops commit at once, and those behind them wait already.
+const SPREAD: u64 = 16;
 
 #[derive(Copy, Clone, Debug)]
 struct Progress {
@@ -42,8 +41,9 @@ struct Progress {
     /// Last op that it asked for, and when it gets more of them.
     asked_upto: OpNumber,
     go_on_at: u64,
-    /// While it is far behind: ops that it may get, and not before when.
+    /// While it is far behind: ops that it is owed, those that it may get now, and when there are more.
     pace: Pace,
+    owed: u64,
     credit: u64,
     paced_until: u64,
 }
@@ -61,6 +61,7 @@ impl Progress {
             asked_upto: OpNumber(0),
             go_on_at: NEVER,
             pace: Pace::default(),
+            owed: 0,
             credit: 0,
             paced_until: 0,
         }
@@ -237,7 +238,9 @@ impl Resender {
         let is_far = peer.repaired.0 + FAR_ANSWERS * self.repair_ops < commit.0;
         let meanwhile = peer.pace.look(now, commit).filter(|_| is_far);
         if let Some(meanwhile) = &meanwhile {
-            peer.credit = (peer.credit + OPS_FOR_ONE * (commit.0 - meanwhile.after.0)).min(self.repair_ops);
+            peer.owed =
+                (peer.owed + (3 * (commit.0 - meanwhile.after.0)).div_ceil(2)).min(SPREAD * self.repair_ops);
+            peer.credit = peer.credit.max(peer.owed / SPREAD);
             peer.paced_until = now + pace::PAUSE_NS;
         }
         let mut sent = 0;
@@ -250,12 +253,13 @@ impl Resender {
                 peer.go_on_at = now + PAUSE_NS;
                 break;
             }
-            if meanwhile.is_some() && peer.credit == 0 && sent >= AT_LEAST {
+            if meanwhile.is_some() && peer.credit == 0 && sent > 0 {
                 peer.go_on_at = peer.paced_until;
                 break;
             }
             let (first, last, payload) = (entry.first, entry.last, entry.payload.clone());
             peer.credit = peer.credit.saturating_sub(last.0 - first.0 + 1);
+            peer.owed = peer.owed.saturating_sub(last.0 - first.0 + 1);
             let targets = ReplicaSet::EMPTY.with(to);
             outbox.push(Action::Resend { first, last, commit, payload, targets });
             peer.repaired = last;

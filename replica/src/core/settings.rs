@@ -31,6 +31,7 @@ impl<M: StateMachine> Replica<M> {
         self.foundings.add_member();
         self.capacity.add_member();
         self.reach.add_member();
+        self.fit_batches();
         self.clocks.add_member();
         self.changeable.add_member();
         self.vows.add_member();

@@ -434,7 +434,13 @@ pub(crate) fn decode<M: StateMachine>(
 const CHECKSUM_SEED: u64 = 0x736e_6170_7368_6f74;
 
 fn checksum(bytes: &[u8]) -> u64 {
-    Chain::seeded(CHECKSUM_SEED).bytes(bytes).value()
+    let (mut chain, mut courtesy) =
+        (Chain::seeded(CHECKSUM_SEED).word(bytes.len() as u64), Courtesy::default());
+    for piece in bytes.chunks(32 << 10) {
+        chain = chain.piece(piece);
+        courtesy.after_step();
+    }
+    chain.value()
 }
 
 /// Whether a file of this length holds what [`Snapshot::encode`] wrote, by its checksum. Takes little memory.

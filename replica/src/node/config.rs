@@ -31,14 +31,18 @@ use crate::wire::message::TRAVEL_BYTES;
 pub const LOG_SLOTS_DEFAULT: u32 = 16_384;
 /// Payload room of a log slot by default: what one Ethernet MTU of 1500 holds over IPv4.
 pub const PAYLOAD_BYTES_MAX_DEFAULT: u32 = abi::PAYLOAD_BYTES_MAX as u32;
+/// What the network between members is taken to hold at most, unless the file says more.
+pub const MTU_DEFAULT: u32 = 1500;
+/// The most that it may say: jumbo frames.
+pub const MTU_MAX: u32 = abi::JUMBO_MTU as u32;
 /// Least payload room: one reply holds the result of any op, so whoever changed something learns what it returned.
 pub const PAYLOAD_BYTES_MIN: u32 = (TRAVEL_BYTES + ANSWER_BYTES_MAX) as u32;
 /// Quorum rounds in flight by default.
 pub const QUORUM_WINDOW_DEFAULT: u32 = 4096;
-/// Most slots of a replica's log: the largest ones fit into [`LOG_BYTES_MAX`].
+/// Most slots of a replica's log: they fit into [`LOG_BYTES_MAX`], those for jumbo frames half as many.
 pub const LOG_SLOTS_MAX: u32 = 1 << 16;
 /// Memory that one replica's log may take: it is locked kernel memory.
-pub const LOG_BYTES_MAX: u64 = 128 << 20;
+pub const LOG_BYTES_MAX: u64 = 288 << 20;
 const _: () = assert!(LOG_SLOTS_MAX as u64 * slot_bytes(PAYLOAD_BYTES_MAX_DEFAULT) <= LOG_BYTES_MAX);
 /// Bytes of a log slot with so much payload room (`paper-notes/wire-format.md`, `elec_slots`).
 pub const fn slot_bytes(payload_bytes_max: u32) -> u64 {
@@ -129,8 +133,10 @@ pub struct ClusterConfig {
     pub timeouts: Timeouts,
     /// Slots of a replica's log, a power of two.
     pub log_slots: u32,
-    /// Payload room of one log slot, and so the largest Prepare.
+    /// Longest payload of a client's datagram, and without jumbo frames of a Prepare.
     pub payload_bytes_max: u32,
+    /// Above [`MTU_DEFAULT`] Prepares are jumbo frames of up to this length, while every member says so and the network holds them.
+    pub mtu: u32,
     /// Quorum rounds in flight, a power of two.
     pub quorum_window: u32,
     /// The group's key file ([`crate::node::key_file`]), as written: relative to the configuration file's directory.
@@ -266,12 +272,19 @@ impl ClusterConfig {
             timeouts: Timeouts::default(),
             log_slots: LOG_SLOTS_DEFAULT,
             payload_bytes_max: if ipv6 { PAYLOAD_BYTES_MAX_IPV6 } else { PAYLOAD_BYTES_MAX_DEFAULT },
+            mtu: MTU_DEFAULT,
             quorum_window: QUORUM_WINDOW_DEFAULT,
             key_file: None,
             client_key_file: None,
             protected: false,
             log_level: LogLevel::Info,
         }
+    }
+
+    /// Payload room of one log slot, and so the longest Prepare that this member asks for.
+    pub fn prepare_bytes_max(&self) -> u32 {
+        let plain = if self.is_ipv6() { PAYLOAD_BYTES_MAX_IPV6 } else { PAYLOAD_BYTES_MAX_DEFAULT };
+        if self.mtu > MTU_DEFAULT { plain + (self.mtu - MTU_DEFAULT) } else { self.payload_bytes_max }
     }
 
     /// Ops that may be in flight: fewer than there are round slots, which are found by op (L1).

@@ -436,7 +436,8 @@ impl<M: StateMachine> Driver<M> {
         let (timeout, patience) = if follows_log && load.comes_by_itself() {
             let turn =
                 until_turn(now, config.me.index(), config.everybody(), self.endpoint.local_addr().port());
-            (until_deadline.min(turn), Patience::Batch(self.log_slots / LOG_PART))
+            let ops = self.replica.ops_asked_for().unwrap_or(u64::MAX).min(self.log_slots / LOG_PART);
+            (until_deadline.min(turn), Patience::Batch(ops))
         } else {
             (until_deadline, Patience::Eager)
         };

@@ -256,7 +256,8 @@ impl Opened {
         config.met.clone_from(&persisted.met);
         config.past = past;
         config.begins_with_all = begins_with_all;
-        config.payload_bytes_max = endpoint.payload_bytes_max();
+        config.payload_bytes_max = group.payload_bytes_max as usize;
+        config.jumbo_bytes_max = group.prepare_bytes_max() as usize;
         config.kernel_answers = endpoint.answers().is_some();
         config.recover_at_ns = endpoint.earlier_life_ends_ns();
         let (view, last_normal_view) = (persisted.view, persisted.last_normal_view);
@@ -293,7 +294,9 @@ fn endpoint_config(group: &ClusterConfig, id: ReplicaId, incarnation: u32) -> En
     endpoint.may_grow = true;
     endpoint.offloads = offloads;
     endpoint.log_slots = group.log_slots;
-    endpoint.payload_bytes_max = Some(group.payload_bytes_max as usize);
+    // Whatever its own file says, a member passes on the batches that are in its log.
+    endpoint.payload_bytes_max = Some(endpoint.jumbo_room(usize::MAX));
+    endpoint.slot_payload_bytes = Some(group.prepare_bytes_max() as usize);
     endpoint.quorum_window = group.quorum_window;
     endpoint.acks = if group.durability == Durability::Disk { Acks::ByCaller } else { Acks::OnReceipt };
     endpoint.busy_poll = Duration::from_micros(group.timeouts.busy_poll_us);

@@ -8,8 +8,8 @@ use crate::wire::peer::PeerMessage;
 use bincode::config::{Configuration, Limit, LittleEndian, Varint};
 use thiserror::Error;
 
-/// Longest encoded message, tag included: one datagram.
-pub const MESSAGE_BYTES_MAX: usize = electrode::abi::PAYLOAD_BYTES_MAX;
+/// Longest encoded message, tag included: one datagram, which may be a jumbo frame.
+pub const MESSAGE_BYTES_MAX: usize = electrode::abi::JUMBO_BYTES_MAX;
 
 const CONFIG: Configuration<LittleEndian, Varint, Limit<MESSAGE_BYTES_MAX>> =
     bincode::config::standard().with_limit::<MESSAGE_BYTES_MAX>();

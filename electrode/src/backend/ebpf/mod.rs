@@ -111,7 +111,7 @@ pub(crate) fn params(
     config: &EndpointConfig,
     ifindex: u32,
     socket_cookie: u64,
-    slot_payload_bytes: usize,
+    payload_bytes_max: usize,
     leased: bool,
 ) -> elec_params {
     let own = config.addr();
@@ -120,7 +120,7 @@ pub(crate) fn params(
         socket_cookie,
         group: config.group,
         slots: config.log_slots,
-        slot_payload_bytes: slot_payload_bytes as u32,
+        slot_payload_bytes: config.slot_payload_bytes.unwrap_or(payload_bytes_max) as u32,
         window: config.quorum_window,
         incarnation: config.incarnation,
         ifindex,

@@ -221,8 +221,8 @@ fn what_is_too_large_reads_as_empty_in_company_too() {
     let (mut a, mut b) = pair("127.0.0.1:0", Calls::Batched);
     b.take_joined();
     let to = b.local_addr().unwrap();
-    queue_joining(&mut a, to, &[3000, 3000, 3000, 100]);
-    let large = a.stage(&[&[0; 4000]]);
+    queue_joining(&mut a, to, &[9001, 9001, 9001, 100]);
+    let large = a.stage(&[&[0; 10_000]]);
     a.queue(&large, to);
     a.flush().unwrap();
     let n = b.receive().unwrap().datagrams;

@@ -85,6 +85,7 @@ pub fn names() {
         payload_bytes_max,
         quorum_window,
         answers: 0,
+        slot_payload_bytes: None,
         client_keys: None,
         busy_poll,
     };

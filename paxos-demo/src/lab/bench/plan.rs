@@ -41,6 +41,7 @@ fn settings(args: &BenchArgs) -> Vec<Setting> {
         durability: Durability::default(),
         authentication: false,
         log_slots: 0,
+        mtu: None,
         reads: None,
         no_leases: false,
         no_kernel_reads: false,
@@ -51,6 +52,7 @@ fn settings(args: &BenchArgs) -> Vec<Setting> {
     let settings = vary(settings, &optional(&args.rate), |s, rate| s.rate_rps = rate);
     let settings = vary(settings, &args.batch, |s, batch| s.batch = batch);
     let settings = vary(settings, &args.log_slots, |s, slots| s.log_slots = slots);
+    let settings = vary(settings, &args.mtu, |s, mtu| s.mtu = crate::lab::report::jumbo(mtu));
     let settings = vary(settings, &optional(&args.reads), |s, reads| s.reads = reads);
     distinct(vary(settings, &args.payload_bytes, |s, bytes| s.payload_bytes = bytes))
 }

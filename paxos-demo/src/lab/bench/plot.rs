@@ -236,6 +236,7 @@ fn common(setting: &Setting, varied: &str) -> String {
     if varied != LOG_SLOTS.label && *log_slots != LOG_SLOTS_DEFAULT {
         parts.push(format!("{log_slots} slots"));
     }
+    parts.extend(setting.mtu.map(|mtu| format!("MTU {mtu}")));
     parts.extend(reads.map(|percent| format!("{percent} % reads")));
     parts.extend(no_leases.then(|| "no leases".to_owned()));
     parts.extend(apart.then(|| "sent apart".to_owned()));

@@ -72,6 +72,7 @@ pub fn measure(spec: &RunSpec, stop: &Stop, progress: &mut Progress) -> Result<M
     cluster_spec.batching = spec.setting.batch.0;
     cluster_spec.authenticated = spec.setting.authentication;
     cluster_spec.log_slots = spec.setting.log_slots;
+    cluster_spec.mtu = spec.setting.mtu.unwrap_or(cluster_spec.mtu);
     cluster_spec.read_leases = !spec.setting.no_leases;
     cluster_spec.kernel_reads = !spec.setting.no_kernel_reads;
     if let Some(program) = &spec.program {

@@ -4,7 +4,7 @@ use comfy_table::presets::UTF8_FULL_CONDENSED;
 use comfy_table::{CellAlignment, Table};
 
 use crate::lab::report::{BASELINE, Report, Run, Series, Setting, Summary, median, series};
-use electrode_replica::node::config::{Durability, LOG_SLOTS_DEFAULT};
+use electrode_replica::node::config::{Durability, LOG_SLOTS_DEFAULT, MTU_DEFAULT};
 
 /// A run in a few words.
 pub fn one_line(run: &Run) -> String {
@@ -22,7 +22,7 @@ pub fn one_line(run: &Run) -> String {
 }
 
 /// Columns of [`comparison`]. One in which nothing is said is left out.
-const COLUMNS: [&str; 28] = [
+const COLUMNS: [&str; 29] = [
     "replicas",
     "clients",
     "batch",
@@ -30,6 +30,7 @@ const COLUMNS: [&str; 28] = [
     "keys",
     "durability",
     "log slots",
+    "MTU",
     "reads %",
     "leases",
     "kernel reads",
@@ -100,6 +101,7 @@ fn row(report: &Report, series: &Series<'_>, settings: &[Setting]) -> Vec<String
         unless_all(|s| !s.authentication, if authentication { "on" } else { "off" }.to_owned()),
         unless_all(|s| s.durability == Durability::Memory, durability.to_string()),
         unless_all(|s| s.log_slots == LOG_SLOTS_DEFAULT, log_slots.to_string()),
+        unless_all(|s| s.mtu.is_none(), setting.mtu.unwrap_or(MTU_DEFAULT).to_string()),
         reads.map_or_else(String::new, |percent| percent.to_string()),
         unless_all(|s| !s.no_leases, if no_leases { "off" } else { "on" }.to_owned()),
         unless_all(|s| !s.no_kernel_reads, if no_kernel_reads { "off" } else { "on" }.to_owned()),

@@ -38,7 +38,12 @@ pub(super) fn place(spec: &Spec) -> Result<Place, ClusterError> {
     if let Some(site) = &spec.site {
         return Ok(Place::Fabric(Arc::clone(&site.fabric)));
     }
-    let config = FabricConfig { hosts: spec.replicas + 1, family: spec.family, ..FabricConfig::default() };
+    let config = FabricConfig {
+        hosts: spec.replicas + 1,
+        family: spec.family,
+        mtu: Some(spec.mtu),
+        ..FabricConfig::default()
+    };
     match Fabric::new(config) {
         Ok(fabric) => Ok(Place::Fabric(Arc::new(fabric))),
         Err(source) => match spec.backend {

@@ -7,7 +7,9 @@ use electrode::fabric::Family;
 
 use super::{Site, program};
 use crate::cli::{BackendChoice, FastPathArgs, GroupArgs, HookChoice, TcChoice};
-use electrode_replica::node::config::{Batching, Durability, LOG_SLOTS_DEFAULT, OffloadChoice, Timeouts};
+use electrode_replica::node::config::{
+    Batching, Durability, LOG_SLOTS_DEFAULT, MTU_DEFAULT, OffloadChoice, Timeouts,
+};
 
 /// What to start.
 #[derive(Clone, Debug)]
@@ -36,6 +38,8 @@ pub struct Spec {
     pub timeouts: Timeouts,
     /// Slots of a replica's log.
     pub log_slots: u32,
+    /// Of the virtual network, and of the group.
+    pub mtu: u32,
     /// The members have keys: a key file is made in the directory, unless there is one.
     pub authenticated: bool,
     /// Replica i serves Redis clients on this port plus i; not at all if absent.
@@ -70,6 +74,7 @@ impl Spec {
             kernel_reads: true,
             timeouts: Timeouts::default(),
             log_slots: LOG_SLOTS_DEFAULT,
+            mtu: MTU_DEFAULT,
             authenticated: false,
             resp_port: None,
             data_dir: None,

@@ -17,6 +17,7 @@ fn setting() -> Setting {
         durability: Durability::Memory,
         authentication: false,
         log_slots: LOG_SLOTS_DEFAULT,
+        mtu: None,
     }
 }
 

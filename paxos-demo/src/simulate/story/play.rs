@@ -44,6 +44,8 @@ fn still(rng: &mut Rng, story: &Story) -> Weather {
         nudge: Odds::NEVER,
         fsync_ns_max: 100 * US,
         encode_ns_max: 0,
+        fast_clocks: None,
+        jumbo: false,
         ..weather
     }
 }

@@ -38,6 +38,7 @@ pub fn names() {
         read_leases: Vec::new(),
         kernel_reads: Vec::new(),
         apart: false,
+        mtu: Vec::new(),
         replicas,
         backends,
         clients,
@@ -130,6 +131,7 @@ pub fn names() {
              authenticated: bool,
              user: Option<String>| ClusterArgs {
         rolling_restart: false,
+        mtu: 1500,
         replicas,
         group,
         batch,

@@ -115,6 +115,7 @@ pub fn names() {
              loopback: bool,
              program: PathBuf| Spec {
         observers: 0,
+        mtu: 1500,
         read_leases: true,
         kernel_reads: true,
         replicas,

@@ -74,6 +74,7 @@ pub fn names() {
         observers: 0,
         client_key_file: None,
         protected: false,
+        mtu: 1500,
         log_level: Default::default(),
         read_leases: true,
         kernel_reads: true,

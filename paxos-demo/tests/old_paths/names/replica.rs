@@ -151,6 +151,7 @@ pub fn names() {
         begins_with_all: true,
         save_again_ns: 0,
         vow_ns: 0,
+        jumbo_bytes_max: 0,
         kernel_answers: false,
         vow_ns_max: 0,
         clock_step_ns: 0,

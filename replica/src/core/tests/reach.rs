@@ -111,3 +111,51 @@ fn a_member_gets_a_snapshot_that_holds_what_does_not_reach_it() {
     leader.on_peer_message(0, id(2), life(2), reached_by(SHORT));
     assert_eq!(snapshot(&mut leader), Some(leader.log().last_op()));
 }
+
+/// A leader of three whose file and network allow for 1000 bytes.
+fn jumbo_leader() -> Replica {
+    let mut leader = leading_with(ReplicaConfig { jumbo_bytes_max: 1000, ..config(0, 3) });
+    leader.set_reach(8892);
+    assert_eq!(sent(&drain(&mut leader), 1), [&reached_by(1000)]);
+    leader
+}
+
+#[test]
+fn batches_are_jumbo_frames_while_every_member_asks_for_them() {
+    let mut leader = jumbo_leader();
+    let room = |leader: &Replica| leader.batch_bytes_max() + PEER_MESSAGE_ROOM;
+    from(&mut leader, 0, 1, reached_by(2000));
+    assert_eq!(room(&leader), 400, "one has said nothing, and may be of the first release");
+    from(&mut leader, 0, 2, reached_by(900));
+    assert_eq!(room(&leader), 900);
+    ask(&mut leader, 0, 1, 1, &set(&"v".repeat(700)));
+    assert_eq!(prepares(&drain(&mut leader)), [(1, 1)], "what came in parts is one op");
+    returns(&mut leader, 0, 2, life(2) + 1);
+    assert_eq!(room(&leader), 400, "its new life may have another file");
+
+    let mut plain = leading(3);
+    plain.set_reach(8892);
+    assert_eq!(drain(&mut plain), [], "a wide network alone changes nothing");
+}
+
+#[test]
+fn a_jumbo_batch_reaches_a_member_that_asks_for_none_any_more() {
+    let mut leader = jumbo_leader();
+    [1, 2].into_iter().for_each(|peer| drop(from(&mut leader, 0, peer, reached_by(1000))));
+    ask(&mut leader, 0, 1, 1, &set(&"v".repeat(700)));
+    drain(&mut leader);
+    commit(&mut leader);
+    from(&mut leader, 0, 2, reached_by(400));
+    let question = PeerMessage::NeedPrepares { view: View(0), have: op(0), upto: op(1) };
+    assert!(matches!(from(&mut leader, 0, 2, question)[..], [Action::Resend { .. }]), "no snapshot");
+}
+
+#[test]
+fn what_clients_get_is_no_jumbo_frame() {
+    let mut leader = jumbo_leader();
+    [1, 2].into_iter().for_each(|peer| drop(from(&mut leader, 0, peer, reached_by(1000))));
+    assert_eq!(
+        (leader.reach.of_all(), leader.reach.chunk_bytes(id(0), id(1))),
+        (400, 400 - PEER_MESSAGE_ROOM)
+    );
+}

@@ -9,9 +9,10 @@ use toml::Spanned;
 
 use super::hosts::{self, LookUp};
 use super::{
-    Batching, ClusterConfig, ConfigError, Durability, HostNames, LOG_SLOTS_DEFAULT, LOG_SLOTS_MAX, LogLevel,
-    OffloadChoice, PAYLOAD_BYTES_MAX_DEFAULT, PAYLOAD_BYTES_MAX_IPV6, PAYLOAD_BYTES_MIN,
-    QUORUM_WINDOW_DEFAULT, STATE_BYTES_MIN, Timeouts, line_of,
+    Batching, ClusterConfig, ConfigError, Durability, HostNames, LOG_BYTES_MAX, LOG_SLOTS_DEFAULT,
+    LOG_SLOTS_MAX, LogLevel, MTU_DEFAULT, MTU_MAX, OffloadChoice, PAYLOAD_BYTES_MAX_DEFAULT,
+    PAYLOAD_BYTES_MAX_IPV6, PAYLOAD_BYTES_MIN, QUORUM_WINDOW_DEFAULT, STATE_BYTES_MIN, Timeouts, line_of,
+    slot_bytes,
 };
 use crate::node::text::{has_invisible, invisible};
 use electrode::abi;
@@ -27,6 +28,7 @@ struct Raw {
     kernel_reads: Option<bool>,
     log_slots: Option<Spanned<u32>>,
     payload_bytes_max: Option<Spanned<u32>>,
+    mtu: Option<Spanned<u32>>,
     quorum_window: Option<Spanned<u32>>,
     key_file: Option<Spanned<String>>,
     client_key_file: Option<Spanned<String>>,
@@ -128,8 +130,28 @@ fn validate(text: &str, raw: Raw, look_up: &mut LookUp<'_>) -> Result<ClusterCon
             span,
             format!(
                 "payload_bytes_max = {payload_bytes_max}: must be {PAYLOAD_BYTES_MIN} to {room}, from what the longest \
-                 result of a write needs to what one packet of an MTU of 1500 holds over IPv{}",
+                 result of a write needs to what one packet of an MTU of 1500 holds over IPv{}. For jumbo frames write `mtu = 9000`",
                 if ipv6 { 6 } else { 4 }
+            ),
+        );
+    }
+    let mtu = raw.mtu.as_ref().map_or(MTU_DEFAULT, |value| *value.get_ref());
+    let mtu_span = raw.mtu.as_ref().map_or(0..0, Spanned::span);
+    if !(MTU_DEFAULT..=MTU_MAX).contains(&mtu) {
+        return refuse(
+            mtu_span,
+            format!(
+                "mtu = {mtu}: must be {MTU_DEFAULT} to {MTU_MAX}. Where the network holds less, members find out by themselves"
+            ),
+        );
+    }
+    let log_bytes = u64::from(log_slots) * slot_bytes(room + mtu - MTU_DEFAULT);
+    if log_bytes > LOG_BYTES_MAX {
+        let (takes, most) = (log_bytes >> 20, LOG_BYTES_MAX >> 20);
+        return refuse(
+            mtu_span,
+            format!(
+                "mtu = {mtu}: {log_slots} log_slots would take {takes} MiB of the kernel's memory, {most} are allowed. Write a smaller one"
             ),
         );
     }
@@ -156,6 +178,7 @@ fn validate(text: &str, raw: Raw, look_up: &mut LookUp<'_>) -> Result<ClusterCon
         timeouts,
         log_slots,
         payload_bytes_max,
+        mtu,
         quorum_window,
         key_file: raw.key_file.map(|key_file| key_file.into_inner().into()),
         client_key_file: raw.client_key_file.map(|key_file| key_file.into_inner().into()),
@@ -397,6 +420,7 @@ pub(super) fn write(config: &ClusterConfig) -> String {
     // Only where it says something: earlier releases refuse a key that they do not know.
     let read_leases = if config.read_leases { "" } else { "read_leases = false\n" };
     let kernel_reads = if config.kernel_reads { "" } else { "kernel_reads = false\n" };
+    let mtu = if config.mtu == MTU_DEFAULT { String::new() } else { format!("mtu = {}\n", config.mtu) };
     let protected = if config.protected { "protected = true\n" } else { "" };
     let log_level =
         if config.log_level == LogLevel::Info { String::new() } else { config.log_level.line() + "\n" };
@@ -409,7 +433,7 @@ pub(super) fn write(config: &ClusterConfig) -> String {
          log_slots = {} # power of two\n\
          payload_bytes_max = {}\n\
          quorum_window = {} # power of two\n\
-         {read_leases}{kernel_reads}{key_file}{protected}{log_level}\
+         {mtu}{read_leases}{kernel_reads}{key_file}{protected}{log_level}\
          \n\
          [offloads]\n\
          broadcast = {broadcast}\n\

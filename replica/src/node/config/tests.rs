@@ -212,6 +212,20 @@ fn sizes_are_powers_of_two_within_memory() {
 }
 
 #[test]
+fn jumbo_frames_are_each_members_own_business() {
+    let with = |line: &str| GOOD.replace("group = 7", &format!("group = 7\n{line}"));
+    let [plain, jumbo] = ["", "mtu = 9000"].map(|line| ClusterConfig::parse(&with(line)).unwrap());
+    assert_eq!((plain.prepare_bytes_max(), jumbo.prepare_bytes_max()), (1392, 8892));
+    assert_eq!(plain.config_hash(), jumbo.config_hash());
+    assert_eq!(ClusterConfig::parse(&jumbo.to_toml()).unwrap(), jumbo);
+    assert!(!plain.to_toml().contains("mtu"), "the first release refuses the key");
+    refused(&with("mtu = 1400"), 3, "1500 to 9000");
+    refused(&with("mtu = 9001"), 3, "1500 to 9000");
+    refused(&with("log_slots = 65536\nmtu = 9000"), 4, "560 MiB");
+    refused(&with("payload_bytes_max = 8892"), 3, "`mtu = 9000`");
+}
+
+#[test]
 fn ipv6_leaves_less_room() {
     let v6 = "group = 1\n[[replicas]]\nindex = 0\naddress = \"[fd00::1]:7100\"\n";
     let config = ClusterConfig::parse(v6).unwrap();

@@ -13,7 +13,7 @@ use crate::node::vitals::Vitals;
 impl<M: StateMachine> Driver<M> {
     pub(super) fn answer_status(&mut self) -> Result<(), DriverError> {
         while let Some(Asked { by, nonce, bytes_max }) = self.inbox.asked.pop_front() {
-            let bytes_max = bytes_max.min(self.endpoint.payload_bytes_max());
+            let bytes_max = bytes_max.min(self.replica.config().payload_bytes_max);
             if let Some(reply) = self.status()?.into_reply(nonce, bytes_max) {
                 self.endpoint.send_message(by, &reply)?;
             }

@@ -15,6 +15,8 @@ pub(super) struct Around {
     mistakes_vlans: bool,
     /// Members to whom the host sends nothing.
     refused: ReplicaSet,
+    /// Whether its batches are jumbo frames, as the operator of a leader heard.
+    is_jumbo: bool,
     disk: Disk,
 }
 
@@ -64,8 +66,25 @@ impl<M: StateMachine> Driver<M> {
         }
     }
 
+    fn look_at_frames(&mut self) {
+        let config = self.replica.config();
+        if config.jumbo_bytes_max <= config.payload_bytes_max || !self.replica.is_leading() {
+            return;
+        }
+        let bytes = self.replica.batch_bytes_max();
+        let is_jumbo = bytes > config.batch_bytes_max();
+        if std::mem::replace(&mut self.around.is_jumbo, is_jumbo) != is_jumbo {
+            let text = match is_jumbo {
+                true => format!("Prepares are jumbo frames, with up to {bytes} bytes of requests"),
+                false => "Prepares are plain frames until every member runs with `mtu` on a network that holds more".to_owned(),
+            };
+            self.inbox.events.say(About::default(), &text);
+        }
+    }
+
     pub(super) fn look_around(&mut self) {
         self.replica.set_reach(self.endpoint.payload_bytes_whole());
+        self.look_at_frames();
         self.look_for_refusals();
         self.look_for_vlans();
         let reason = self.endpoint.bypassed();

@@ -1,7 +1,7 @@
 //! Networks that drop long packets without a word, as tunnels do whose hosts have an MTU that is too large for them. No kernel hears
 //! of it, and nothing but short messages gets through. So members ask each other now and then, by a long question and a short one.
 
-use electrode::abi::MEMBERS_MAX;
+use electrode::abi::{HEADER_BYTES, MEMBERS_MAX};
 use electrode::types::{ReplicaId, ReplicaSet};
 
 use super::{Driver, DriverError};
@@ -96,7 +96,16 @@ impl<M: StateMachine> Driver<M> {
             let about = About::member(member).at(address);
             // Of IP and ICMP.
             let (ip, headers) = (address.ip(), if address.is_ipv4() { 28 } else { 48 });
-            if narrow.contains(member) {
+            let config = self.replica.config();
+            if narrow.contains(member) && config.jumbo_bytes_max > config.payload_bytes_max {
+                let text = format!(
+                    "long packets get lost between this replica and replica {member} at {address}, and short ones do not: does every \
+                     switch between them hold jumbo frames? The group goes on with short ones, which is slower. `ping -M do -s {} {ip}` \
+                     tries one; if the network holds none, take `mtu` out of cluster.toml, and give the hosts' interfaces one of 1500",
+                    config.jumbo_bytes_max + HEADER_BYTES,
+                );
+                self.inbox.events.warn_anew(about, &text, 0);
+            } else if narrow.contains(member) {
                 let text = format!(
                     "long packets get lost between this replica and replica {member} at {address}, and short ones do not: the network holds \
                      less than this host's MTU. The group goes on with short ones, which is slower. Find the longest that gets there \
@@ -113,7 +122,7 @@ impl<M: StateMachine> Driver<M> {
         // The question itself must not go in pieces.
         self.endpoint.set_narrow(ReplicaSet::EMPTY, 0);
         // The long one first: a member that is asked by many at once leaves the last ones out.
-        for (nonce, bytes) in [(LONG, self.endpoint.payload_bytes_max()), (SHORT, SHORT_BYTES)] {
+        for (nonce, bytes) in [(LONG, self.replica.datagram_bytes_max()), (SHORT, SHORT_BYTES)] {
             let mut question = Vec::new();
             encode_status_request(nonce, bytes, &mut question);
             for member in self.inbox.ways.doubted.iter() {
