@@ -104,6 +104,7 @@ impl System {
                 authentication: false,
                 log_slots: LOG_SLOTS_DEFAULT,
                 mtu: None,
+                keys: None,
             },
             offloads: OffloadChoice::ALL,
             hook: HookChoice::Auto,

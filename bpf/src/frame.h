@@ -182,7 +182,7 @@ static __always_inline __u64 elec_sum_scratch(struct elec_scratch *s, __u32 n)
 
 		if (padded <= off || elec_room() <= off)
 			break;
-		sum += elec_sum(s->payload + off, padded - off < ELEC_SUM_BYTES ? padded - off : ELEC_SUM_BYTES);
+		sum += elec_sum(s->payload + off, elec_between(0, padded - off, ELEC_SUM_BYTES));
 	}
 	return sum;
 }

@@ -7,6 +7,7 @@ use clap::Args;
 use super::choices::{BackendChoice, FastPathArgs, Switch};
 use super::values::{client_count, log_slots, mtu, replica_count, seconds};
 use crate::lab::report::Batch;
+use crate::lab::workload::Skew;
 use electrode_replica::node::config::{Durability, LOG_SLOTS_DEFAULT, MTU_DEFAULT};
 
 /// Options of `bench`.
@@ -37,6 +38,12 @@ pub struct BenchArgs {
     /// Of a hundred requests so many read, the others write: one or several of 0 to 100. Without: one in eight reads.
     #[arg(long, value_name = "PERCENT", value_delimiter = ',', value_parser = clap::value_parser!(u8).range(0..=100))]
     pub reads: Vec<u8>,
+    /// Keys of all clients together, each written before the measuring begins. Without: four for each client, in turns.
+    #[arg(long, value_delimiter = ',', value_parser = clap::value_parser!(u32).range(1..=2_000_000))]
+    pub keys: Vec<u32>,
+    /// How often each of a client's keys is asked for: uniform, zipf or both.
+    #[arg(long, value_enum, value_delimiter = ',', default_value = "uniform", requires = "keys")]
+    pub skew: Vec<Skew>,
     /// With read leases and without: on, off or both.
     #[arg(long, value_enum, value_delimiter = ',', default_value = "on")]
     pub read_leases: Vec<Switch>,

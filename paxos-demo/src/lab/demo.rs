@@ -39,6 +39,7 @@ fn show(args: &DemoArgs, stop: &Stop) -> Result<u8, BenchError> {
                 authentication: args.authenticated,
                 log_slots: LOG_SLOTS_DEFAULT,
                 mtu: None,
+                keys: None,
             };
             backends.iter().map(move |&backend| RunSpec {
                 backend,

@@ -190,6 +190,7 @@ fn settings(args: &LoadArgs, config: &ClusterConfig, replicas: usize) -> Vec<Set
         authentication: config.key_file.is_some(),
         log_slots: config.log_slots,
         mtu: super::report::jumbo(config.mtu),
+        keys: None,
         reads: None,
         no_leases: !config.read_leases,
         no_kernel_reads: !config.kernel_reads,
@@ -210,7 +211,8 @@ fn measure(
     progress: &mut Progress,
 ) -> Result<(workload::Outcome, Window), LoadRunError> {
     let Setting { clients, payload_bytes, rate_rps, reads, apart, .. } = setting;
-    let load = Load { clients, payload_bytes, rate: rate_rps.map(f64::from), reads, apart, together: 1 };
+    let load =
+        Load { clients, payload_bytes, rate: rate_rps.map(f64::from), reads, apart, together: 1, keys: None };
     let control = Control::with_prefix(PREFIX);
     let group = client.group().clone();
     let socket = open_socket(&group).map_err(system("open a socket"))?;

@@ -127,6 +127,9 @@ pub struct Setting {
     /// Of a hundred requests so many read; none: one in eight, and some delete.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reads: Option<u8>,
+    /// None: four for each client, in turns.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keys: Option<super::workload::Keys>,
     /// Reads took a round each.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub no_leases: bool,
@@ -168,6 +171,9 @@ impl std::fmt::Display for Setting {
         }
         if let Some(percent) = self.reads {
             write!(f, ", {percent} % reads")?;
+        }
+        if let Some(keys) = self.keys {
+            write!(f, ", {keys}")?;
         }
         if self.no_leases {
             write!(f, ", no leases")?;

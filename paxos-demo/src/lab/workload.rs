@@ -8,6 +8,7 @@
 mod arrivals;
 pub mod batch_socket;
 mod control;
+mod keys;
 mod look;
 pub mod model;
 mod seconds;
@@ -23,6 +24,7 @@ use hdrhistogram::Histogram;
 use self::arrivals::Arrivals;
 use self::batch_socket::BatchSocket;
 pub use self::control::{Control, Phase};
+pub use self::keys::{Keys, Skew};
 pub use self::look::Look;
 use self::model::Model;
 use self::seconds::Seconds;
@@ -50,6 +52,8 @@ pub struct Load {
     pub apart: bool,
     /// In an open loop so many arrive at a time.
     pub together: usize,
+    /// `None`: four for each session, in turns.
+    pub keys: Option<Keys>,
 }
 
 impl Load {

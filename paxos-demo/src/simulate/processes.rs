@@ -90,7 +90,7 @@ fn leads_alone(world: &World, node: usize, view: View) -> Result<(), Violation> 
         // One that is in the middle of a step looks at the clock later.
         let Process::Asleep(driver) = &machine.process else { continue };
         let (before, until) = (driver.replica().view(), driver.replica().lease_until());
-        if before < view && until > world.now {
+        if before < view && until > world.weather.time_of(other, world.now) {
             let what = format!(
                 "leads view {view}, and replica {other} reads by itself in view {before} until {until}"
             );

@@ -60,6 +60,7 @@ fn run(backend: &str, rps: f64) -> Run {
             no_kernel_reads: false,
             apart: false,
             mtu: None,
+            keys: None,
             replicas: 3,
             clients: 1,
             rate_rps: None,

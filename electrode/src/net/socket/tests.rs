@@ -50,7 +50,7 @@ fn a_refused_datagram_is_counted_and_stops_no_other() {
 #[test]
 fn an_oversized_datagram_reads_as_empty() {
     let (mut a, mut b) = pair("127.0.0.1:0", Calls::Batched);
-    let large = a.stage(&[&[0; 4000]]);
+    let large = a.stage(&[&[0; 9001]]);
     a.queue(&large, b.local_addr().unwrap());
     a.flush().unwrap();
     assert_eq!(b.receive().unwrap().datagrams, 1);

@@ -3,6 +3,7 @@
 use super::run::RunSpec;
 use crate::cli::{BackendChoice, BenchArgs, Switch};
 use crate::lab::report::{Batch, Setting};
+use crate::lab::workload::Keys;
 use electrode_replica::node::config::{Batching, Durability, OffloadChoice};
 
 /// All runs, in their order.
@@ -42,6 +43,7 @@ fn settings(args: &BenchArgs) -> Vec<Setting> {
         authentication: false,
         log_slots: 0,
         mtu: None,
+        keys: None,
         reads: None,
         no_leases: false,
         no_kernel_reads: false,
@@ -54,6 +56,8 @@ fn settings(args: &BenchArgs) -> Vec<Setting> {
     let settings = vary(settings, &args.log_slots, |s, slots| s.log_slots = slots);
     let settings = vary(settings, &args.mtu, |s, mtu| s.mtu = crate::lab::report::jumbo(mtu));
     let settings = vary(settings, &optional(&args.reads), |s, reads| s.reads = reads);
+    let keys = args.keys.iter().flat_map(|&count| args.skew.iter().map(move |&skew| Keys { count, skew }));
+    let settings = vary(settings, &optional(&keys.collect::<Vec<_>>()), |s, keys| s.keys = keys);
     distinct(vary(settings, &args.payload_bytes, |s, bytes| s.payload_bytes = bytes))
 }
 

@@ -238,6 +238,7 @@ fn common(setting: &Setting, varied: &str) -> String {
     }
     parts.extend(setting.mtu.map(|mtu| format!("MTU {mtu}")));
     parts.extend(reads.map(|percent| format!("{percent} % reads")));
+    parts.extend(setting.keys.map(|keys| keys.to_string()));
     parts.extend(no_leases.then(|| "no leases".to_owned()));
     parts.extend(apart.then(|| "sent apart".to_owned()));
     parts.extend(no_kernel_reads.then(|| "no reads by the kernel".to_owned()));

@@ -80,11 +80,16 @@ pub fn measure(spec: &RunSpec, stop: &Stop, progress: &mut Progress) -> Result<M
     }
     let mut cluster = Cluster::start(cluster_spec, stop)?;
 
-    let Setting { clients, payload_bytes, rate_rps, reads, apart, .. } = spec.setting;
-    let load = Load { clients, payload_bytes, rate: rate_rps.map(f64::from), reads, apart, together: 1 };
+    let Setting { clients, payload_bytes, rate_rps, reads, apart, keys, .. } = spec.setting;
+    let load =
+        Load { clients, payload_bytes, rate: rate_rps.map(f64::from), reads, apart, together: 1, keys };
     let length = Duration::from_secs_f64(spec.seconds);
     let ((before, after), mut outcomes) =
         under_load(std::slice::from_mut(&mut cluster), load, stop, progress, |watch| {
+            // Each key is written first.
+            watch.until_answered(
+                keys.map_or(0, |keys| u64::from(keys.share(clients).count) * clients as u64),
+            )?;
             watch.warm_up()?;
             let before = Sample::take(watch)?;
             watch.begin(length);

@@ -22,7 +22,7 @@ pub fn one_line(run: &Run) -> String {
 }
 
 /// Columns of [`comparison`]. One in which nothing is said is left out.
-const COLUMNS: [&str; 29] = [
+const COLUMNS: [&str; 30] = [
     "replicas",
     "clients",
     "batch",
@@ -32,6 +32,7 @@ const COLUMNS: [&str; 29] = [
     "log slots",
     "MTU",
     "reads %",
+    "among",
     "leases",
     "kernel reads",
     "sent",
@@ -103,6 +104,7 @@ fn row(report: &Report, series: &Series<'_>, settings: &[Setting]) -> Vec<String
         unless_all(|s| s.log_slots == LOG_SLOTS_DEFAULT, log_slots.to_string()),
         unless_all(|s| s.mtu.is_none(), setting.mtu.unwrap_or(MTU_DEFAULT).to_string()),
         reads.map_or_else(String::new, |percent| percent.to_string()),
+        setting.keys.map_or_else(String::new, |keys| keys.to_string()),
         unless_all(|s| !s.no_leases, if no_leases { "off" } else { "on" }.to_owned()),
         unless_all(|s| !s.no_kernel_reads, if no_kernel_reads { "off" } else { "on" }.to_owned()),
         unless_all(|s| !s.apart, if apart { "apart" } else { "joined" }.to_owned()),

@@ -80,7 +80,16 @@ impl Watch<'_> {
 
     /// Lets everything settle.
     pub fn warm_up(&mut self) -> Result<(), BenchError> {
-        self.until(WARM_UP)
+        self.until(self.passed() + WARM_UP)
+    }
+
+    /// Waits until so many requests were answered, or none is any more.
+    pub fn until_answered(&mut self, requests: u64) -> Result<(), BenchError> {
+        let mut before = None;
+        while self.answered() < requests && before.replace(self.answered()) != Some(self.answered()) {
+            self.until(self.passed() + WARM_UP)?;
+        }
+        Ok(())
     }
 
     /// From here on requests are recorded and the display moves, which expects so much time.

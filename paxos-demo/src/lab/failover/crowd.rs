@@ -28,6 +28,7 @@ impl Crowd {
             reads: None,
             apart: false,
             together: 1,
+            keys: None,
         };
         let control = Arc::new(Control::default());
         control.enter(Phase::Measure);

@@ -226,6 +226,7 @@ fn load(
         reads: None,
         apart: false,
         together: 1,
+        keys: None,
     };
     let length = Duration::from_secs_f64(spec.seconds);
     let cpu = || {

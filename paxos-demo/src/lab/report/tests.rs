@@ -18,6 +18,7 @@ fn setting() -> Setting {
         authentication: false,
         log_slots: LOG_SLOTS_DEFAULT,
         mtu: None,
+        keys: None,
     }
 }
 

@@ -39,7 +39,9 @@ impl Control {
 
     /// What a session asks.
     pub(super) fn model(&self, id: u64, load: &Load) -> Model {
-        let model = Model::new(id, load.payload_bytes).with_reads(load.reads);
+        let model = Model::new(id, load.payload_bytes)
+            .with_reads(load.reads)
+            .with_keys(load.keys.map(|keys| keys.share(load.clients)));
         let Some(prefix) = self.prefix else { return model };
         self.sessions.lock().unwrap_or_else(PoisonError::into_inner).push(id);
         model.with_prefix(prefix)

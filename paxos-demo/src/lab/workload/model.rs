@@ -3,9 +3,10 @@
 //! A session's keys begin with its id, so nobody else writes them, and every value it writes is unique: the
 //! model is exact. An answer that belongs to another session, an older write or a write that was lost cannot pass.
 
+use super::Keys;
 use crate::store::{COMMAND_HEADER_BYTES, Command, Outcome};
 
-/// Keys of a session.
+/// Keys of a session, unless it is given others.
 const KEYS: usize = 4;
 const KEY_BYTES: usize = 9;
 /// One request in so many reads, ...
@@ -30,12 +31,14 @@ pub struct Model {
     counter: u64,
     asked: Asked,
     /// The counter of the write that each key holds.
-    keys: [Option<u64>; KEYS],
+    keys: Vec<Option<u64>>,
+    /// Keys that are taken by chance, and not in turns.
+    drawn: Option<(Keys, fastrand::Rng)>,
     value: Vec<u8>,
     checks: usize,
     /// Of a hundred requests so many read; `None`: the usual mix.
     reads: Option<u8>,
-    /// The name of a key; its last byte tells which.
+    /// The name of a key; its last byte tells which, of those that are drawn its last four.
     name: Vec<u8>,
 }
 
@@ -46,7 +49,8 @@ impl Model {
             id,
             counter: 0,
             asked: Asked::Get { key: 0 },
-            keys: [None; KEYS],
+            keys: vec![None; KEYS],
+            drawn: None,
             value: vec![0; payload_bytes],
             checks: 0,
             reads: None,
@@ -66,7 +70,9 @@ impl Model {
     }
 
     fn name(&mut self, key: usize) -> &[u8] {
-        if let Some(last) = self.name.last_mut() {
+        if let (Some(_), Some(last)) = (&self.drawn, self.name.last_chunk_mut()) {
+            *last = (key as u32).to_le_bytes();
+        } else if let Some(last) = self.name.last_mut() {
             *last = b'0' + key as u8;
         }
         &self.name
@@ -77,15 +83,29 @@ impl Model {
         Self { reads, ..self }
     }
 
+    /// The same with these keys: it writes each, and then draws them.
+    pub fn with_keys(mut self, keys: Option<Keys>) -> Self {
+        if let Some(keys) = keys {
+            self.keys = vec![None; keys.count as usize];
+            self.drawn = Some((keys, fastrand::Rng::with_seed(self.id)));
+            self.name.extend([0; 3]);
+        }
+        self
+    }
+
     /// Appends the next command.
     pub fn next(&mut self, command: &mut Vec<u8>) {
         self.counter += 1;
         let counter = self.counter;
-        let key = |n: u64| (n % KEYS as u64) as usize;
-        self.asked = if let Some(percent) = self.reads {
+        let count = self.keys.len() as u64;
+        let drawn = self.drawn.as_mut().filter(|_| counter > count).map(|(keys, rng)| keys.draw(rng));
+        let key = |n: u64| drawn.unwrap_or((n % count) as usize);
+        self.asked = if counter <= count {
+            // There is to be something to read.
+            Asked::Set { key: key(counter), counter }
+        } else if let Some(percent) = self.reads {
             let reads = |requests: u64| requests * u64::from(percent) / 100;
-            // There is something to read.
-            let is_read = counter > KEYS as u64 && reads(counter) > reads(counter - 1);
+            let is_read = reads(counter) > reads(counter - 1);
             let key = key(counter);
             if is_read { Asked::Get { key } } else { Asked::Set { key, counter } }
         } else if counter.is_multiple_of(DELETE_EVERY) {
@@ -103,7 +123,7 @@ impl Model {
 
     /// Appends a read of a key that was not read for this purpose yet; false if all were.
     pub fn next_check(&mut self, command: &mut Vec<u8>) -> bool {
-        if self.checks == KEYS {
+        if self.checks == self.keys.len() {
             return false;
         }
         self.asked = Asked::Get { key: self.checks };
@@ -238,6 +258,20 @@ mod tests {
             };
             assert_eq!((0..100).filter(|_| is_read(&mut session)).count(), expected);
         }
+    }
+
+    #[test]
+    fn each_of_many_keys_is_written_first_and_read_last() {
+        let keys = Keys { count: 300, skew: super::super::Skew::Zipf };
+        let (mut store, mut session) =
+            (KvStore::default(), Model::new(1, 8).with_reads(Some(95)).with_keys(Some(keys)));
+        for request in 1..=2000 {
+            let mut command = Vec::new();
+            session.next(&mut command);
+            session.check(&answer(&mut store, &command)).unwrap();
+            assert_eq!(store.len(), request.min(300));
+        }
+        assert_eq!(std::iter::from_fn(|| session.next_check(&mut Vec::new()).then_some(())).count(), 300);
     }
 
     /// Runs until the first wrong answer; the store loses or mixes up writes as `harm` says.

@@ -105,7 +105,7 @@ fn sockets<const N: usize>() -> ([UdpSocket; N], ClusterConfig) {
 fn drive(config: &ClusterConfig, clients: usize, answers: u64) -> Outcome {
     drive_load(
         config,
-        Load { clients, payload_bytes: 64, rate: None, reads: None, apart: false, together: 1 },
+        Load { clients, payload_bytes: 64, rate: None, reads: None, apart: false, together: 1, keys: None },
         answers,
     )
 }
@@ -150,7 +150,7 @@ fn an_open_loop_omits_no_wait() {
         let replica = FakeReplica::start(socket, &config, lost);
         let outcome = drive_load(
             &config,
-            Load { clients: 1, payload_bytes: 64, rate, reads: None, apart: false, together: 1 },
+            Load { clients: 1, payload_bytes: 64, rate, reads: None, apart: false, together: 1, keys: None },
             1000,
         );
         assert_eq!((outcome.errors, outcome.error_samples), (0, vec![]));
@@ -167,7 +167,8 @@ fn an_open_loop_omits_no_wait() {
 fn window_end(rate: Option<f64>, asked_ms: [u64; 3], answers_ms: &[u64]) -> Outcome {
     let ([socket], config) = sockets();
     let (group, control) = (Group::new(&config), Control::default());
-    let load = Load { clients: 4, payload_bytes: 8, rate, reads: None, apart: false, together: 1 };
+    let load =
+        Load { clients: 4, payload_bytes: 8, rate, reads: None, apart: false, together: 1, keys: None };
     let mut run = Run::new(socket, &group, load, &control).unwrap();
     let start = Instant::now();
     run.window_start = Some(start);
@@ -210,7 +211,7 @@ fn what_came_before_the_end_of_the_window_is_measured() {
     let mut run = Run::new(
         client,
         &group,
-        Load { clients: 1, payload_bytes: 8, rate: None, reads: None, apart: false, together: 1 },
+        Load { clients: 1, payload_bytes: 8, rate: None, reads: None, apart: false, together: 1, keys: None },
         &control,
     )
     .unwrap();
@@ -226,7 +227,8 @@ fn what_came_before_the_end_of_the_window_is_measured() {
 #[test]
 fn only_a_session_that_is_alone_looks_before_it_sleeps() {
     let looks = |clients, rate| {
-        Load { clients, payload_bytes: 8, rate, reads: None, apart: false, together: 1 }.is_dialogue()
+        Load { clients, payload_bytes: 8, rate, reads: None, apart: false, together: 1, keys: None }
+            .is_dialogue()
     };
     assert!(looks(1, None));
     assert!(!looks(2, None) && !looks(1, Some(10.0)));
@@ -284,7 +286,7 @@ fn a_group_that_is_silent_is_counted_and_ends() {
     let outcome = run(
         client,
         &group,
-        Load { clients: 2, payload_bytes: 8, rate: None, reads: None, apart: false, together: 1 },
+        Load { clients: 2, payload_bytes: 8, rate: None, reads: None, apart: false, together: 1, keys: None },
         &control,
     )
     .unwrap();
@@ -304,7 +306,15 @@ fn values_that_fit_no_datagram_are_refused() {
         run(
             socket.try_clone().unwrap(),
             &group,
-            Load { clients: 1, payload_bytes, rate: None, reads: None, apart: false, together: 1 },
+            Load {
+                clients: 1,
+                payload_bytes,
+                rate: None,
+                reads: None,
+                apart: false,
+                together: 1,
+                keys: None,
+            },
             &control,
         )
     };
@@ -331,7 +341,15 @@ fn generator_speed() {
                 let outcome = run(
                     socket,
                     &group,
-                    Load { clients, payload_bytes: 64, rate: None, reads: None, apart: false, together: 1 },
+                    Load {
+                        clients,
+                        payload_bytes: 64,
+                        rate: None,
+                        reads: None,
+                        apart: false,
+                        together: 1,
+                        keys: None,
+                    },
                     &control,
                 )
                 .unwrap();

@@ -39,6 +39,8 @@ pub fn names() {
         kernel_reads: Vec::new(),
         apart: false,
         mtu: Vec::new(),
+        keys: Vec::new(),
+        skew: Vec::new(),
         replicas,
         backends,
         clients,

@@ -114,6 +114,7 @@ pub fn names() {
         no_kernel_reads: false,
         apart: false,
         mtu: None,
+        keys: None,
         replicas,
         clients,
         rate_rps,

@@ -60,6 +60,7 @@ pub fn names() {
         reads: None,
         apart: false,
         together: 1,
+        keys: None,
     };
     implements!(Load: Send + Sync + Copy + Debug);
 
