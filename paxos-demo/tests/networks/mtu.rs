@@ -15,6 +15,8 @@ fn fits_itself_to_the_mtu(backend: BackendChoice) {
         work(&cluster, &mut client, 2 + round as u8);
         let acks = work(&cluster, &mut client, 12 + round as u8);
         assert!(is_fast(acks), "host {host} has another MTU: {acks} acks");
+        // A new client knows nothing of that, and the last part of this value is short.
+        cluster.client().unwrap().put(b"in parts", &[7; 3000]).unwrap();
     }
     // Whoever starts there finds the way, too.
     for id in 0..MEMBERS {

@@ -361,7 +361,9 @@ impl<C> Session<C> {
         if self.tries.is_multiple_of(if silent { 2 } else { 4 }) {
             self.turn_to((self.target + 1) % group.members().len());
         }
-        if !self.heard && self.tries.is_multiple_of(2) {
+        // The last part is short, and may be the only one that gets through.
+        let lacks_parts = self.upload.as_ref().is_some_and(|upload| upload.lacks_parts);
+        if (!self.heard || lacks_parts) && self.tries.is_multiple_of(2) {
             self.send_short(group);
         }
         self.send(group, now)
@@ -372,7 +374,7 @@ impl<C> Session<C> {
         self.upload = Some(upload);
     }
 
-    /// Nothing comes back. A network that does not hold a long datagram may drop it without a word, so the request goes on in
+    /// Nothing gets there. A network that does not hold a long datagram may drop it without a word, so the request goes on in
     /// short ones, and so do those that follow for a while.
     fn send_short(&mut self, group: &Group) {
         let short = group.payload_bytes(true);

@@ -454,3 +454,15 @@ fn what_nobody_answers_travels_in_short_datagrams_for_a_while() {
             .count() as u32;
     assert_eq!(number, SHORT_FOR);
 }
+
+#[test]
+fn parts_of_which_only_the_last_arrives_become_short() {
+    let (group, mut session, mut now) = (group(), Session::<()>::new(0), Instant::now());
+    session.begin_as(&group, Verb::Write, &[7; 3000], now);
+    while session.packets().any(|packet| packet.len() > HEADER_BYTES + group.payload_bytes(true)) {
+        let have = crate::wire::message::Have { client: session.id(), request: session.request(), have: 0 };
+        assert!(matches!(session.on_packet(&group, &Packet::Have(have), now), Step::Wait(_)));
+        now = session.resend_at();
+        assert_eq!(session.on_time(&group, now), Step::Send, "never tried");
+    }
+}

@@ -15,11 +15,13 @@ pub(super) struct Upload {
     base: usize,
     /// Since the leader last said what it has, it may have lost it, or there is another leader.
     resumed: bool,
+    /// It got the end of a window, and not its beginning.
+    pub(super) lacks_parts: bool,
 }
 
 impl Upload {
     pub(super) fn new(command: &[u8], payload_bytes: usize) -> Self {
-        Self { command: command.to_vec(), payload_bytes, base: 0, resumed: false }
+        Self { command: command.to_vec(), payload_bytes, base: 0, resumed: false, lacks_parts: false }
     }
 
     /// Length of all its datagrams but the last of a window.
@@ -42,6 +44,7 @@ impl Upload {
     /// The leader has so much: whether the window that begins there is to be sent. One that says the same
     /// again, or less, is the echo of an older window, unless that was asked for.
     pub(super) fn advance(&mut self, have: usize) -> bool {
+        self.lacks_parts = have == self.base;
         if have >= self.command.len() || have == self.base || (have < self.base && !self.resumed) {
             return false;
         }
