@@ -277,6 +277,29 @@ fn a_group_on_the_loopback_address_is_started_again() {
     assert_eq!(start(spec()).client().unwrap().get(b"k").unwrap().as_deref(), Some(&b"v"[..]));
 }
 
+/// The kernel's logs may be on a file system that ends with the cluster.
+#[cfg(feature = "ebpf")]
+#[test]
+fn a_cluster_that_ends_after_its_replicas_were_killed_loses_nothing() {
+    if !privileged("a_cluster_that_ends_after_its_replicas_were_killed_loses_nothing") {
+        return;
+    }
+    let temp = tempfile::tempdir().unwrap();
+    let (durability, backend) = (Durability::Process, paxos_demo::cli::BackendChoice::Ebpf);
+    let spec = || Spec {
+        durability,
+        backend,
+        loopback: false,
+        data_dir: Some(temp.path().to_owned()),
+        ..loopback(3)
+    };
+    let mut cluster = start(spec());
+    cluster.client().unwrap().put(b"k", b"v").unwrap();
+    (0..3).for_each(|id| cluster.kill(id).unwrap());
+    drop(cluster);
+    assert_eq!(start(spec()).client().unwrap().get(b"k").unwrap().as_deref(), Some(&b"v"[..]));
+}
+
 /// As an operator restarts a group for a new binary. What mode memory knows is in its processes alone.
 #[test]
 fn a_group_is_restarted_one_by_one_and_loses_nothing() {

@@ -362,6 +362,9 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
+        if let Err(error) = self.revive_for_kernel_logs() {
+            eprintln!("warning: what a dead replica acknowledged last is not in its directory: {error}");
+        }
         process::end_all(self.replicas.iter_mut().flatten());
         if let (Dir::Temporary(dir), Durability::Process) = (&self.dir, self.spec.durability) {
             (0..self.spec.replicas).for_each(|id| self.kernel_logs.forget(&data_dir(dir.path(), id)));

@@ -1,13 +1,17 @@
 //! Where the kernel's part of the replicas' logs outlives them, with durability `process`.
 
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use electrode::fabric::BpfFs;
 use electrode::kept;
 use electrode_replica::node::config::Durability;
 use electrode_replica::storage::KernelLog;
 
-use super::{ClusterError, Spec};
+use super::{Cluster, ClusterError, Spec};
+
+/// For a replica to read its directory.
+const PATIENCE: Duration = Duration::from_secs(30);
 
 /// A place that outlives this process, too, if there is one.
 #[derive(Debug)]
@@ -44,5 +48,27 @@ impl KernelLogs {
         if let Err(error) = KernelLog::forget(dir, &self.path()) {
             eprintln!("warning: {error}; `elecctl detach --kept-logs` removes it");
         }
+    }
+}
+
+impl Cluster {
+    /// Where the kernel's logs end with this process and the directories stay, dead replicas are started once more: they take theirs.
+    pub(super) fn revive_for_kernel_logs(&mut self) -> Result<(), ClusterError> {
+        if !matches!(self.kernel_logs, KernelLogs::Own(_))
+            || self.spec.data_dir.is_none()
+            || !self.settings.is_kept()
+        {
+            return Ok(());
+        }
+        let dead: Vec<usize> = (0..self.spec.replicas).filter(|id| self.has_ended(*id)).collect();
+        dead.iter().try_for_each(|id| self.spawn(*id))?;
+        let since = Instant::now();
+        for id in dead {
+            while self.statuses(Duration::from_millis(50))?[id].is_none()
+                && !self.has_ended(id)
+                && since.elapsed() < PATIENCE
+            {}
+        }
+        Ok(())
     }
 }

@@ -43,6 +43,11 @@ impl Settings {
         Ok(settings)
     }
 
+    /// Whether the group has run with them.
+    pub fn is_kept(&self) -> bool {
+        self.before.is_empty()
+    }
+
     /// The group runs with them.
     pub fn keep(&mut self) {
         self.before.clear();
