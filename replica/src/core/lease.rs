@@ -191,7 +191,8 @@ impl<M: StateMachine> Replica<M> {
         let lease = &mut leader.lease;
         if vow > 0 {
             let from = if self.config.plants.has(Plant::P18) { self.now } else { sent_at };
-            lease.until = lease.until.max(from + vow - vow / DRIFT);
+            let margin = if self.config.plants.has(Plant::P26) { 0 } else { vow / DRIFT };
+            lease.until = lease.until.max(from + vow - margin);
             lease.renew_at = sent_at + vow / 2;
             (lease.evidence, lease.is_wanted) = (None, false);
         } else if self.now >= sent_at + vow_ns_max {

@@ -77,6 +77,7 @@ plants! {
     P23, "L14", "a command is answered before the kernel knows what it changed";
     P24, "M7", "a member that starts again looks for the others where its file has them";
     P25, "L15", "a leader writes its own clock on its batches";
+    P26, "L12", "a lease is as long as the vows, though clocks differ in speed";
     K1, "F4", "the kernel takes any tag for right";
     K2, "U9", "a member is believed to live because of a Hello, whenever that was said";
     S1, "C10", "in a story only: who waited for a view once counts as waiting for ever";
@@ -158,7 +159,7 @@ mod tests {
             let one = Plants::from(*plant);
             assert_eq!(Plant::ALL.iter().filter(|p| one.has(**p)).collect::<Vec<_>>(), [plant]);
         }
-        assert_eq!(Plant::ALL.len(), 46);
+        assert_eq!(Plant::ALL.len(), 47);
         assert!("A10".parse::<Plant>().is_err());
     }
 }
