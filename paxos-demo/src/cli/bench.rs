@@ -83,7 +83,7 @@ pub struct BenchArgs {
     /// Write the report to this file.
     #[arg(long, value_name = "FILE")]
     pub json: Option<PathBuf>,
-    /// Draw the report's pictures (SVG) into this directory.
+    /// Draw the report's pictures (SVG) into this directory. Of several MTUs, shares of reads or sets of keys they show one.
     #[arg(long, value_name = "DIR")]
     pub plot: Option<PathBuf>,
 }

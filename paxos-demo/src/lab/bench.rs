@@ -157,16 +157,17 @@ pub fn draw(args: &PlotArgs) -> Result<u8, BenchError> {
             Report::from_json(&text).map_err(|reason| BenchError::Report { path: path.clone(), reason })?,
         );
     }
-    let pictures = plot::draw(&reports, &args.out)?;
-    show(&pictures);
-    if pictures.is_empty() {
-        eprintln!("nothing was varied in these runs, so there is nothing to draw");
-    }
+    show(&plot::draw(&reports, &args.out)?);
     Ok(EXIT_DONE)
 }
 
 /// Names the files of pictures.
 pub(crate) fn show(pictures: &[PathBuf]) {
+    if pictures.is_empty() {
+        eprintln!(
+            "nothing was varied in these runs that pictures show: replicas, clients, rate, payload, slots, offloads, keys of members, durability"
+        );
+    }
     pictures.iter().for_each(|path| println!("{}", path.display()));
 }
 

@@ -345,7 +345,7 @@ pub enum Fatal {
     #[error(
         "the state is lost: {lost} of {members} replicas lost their memory at the same time, and the others \
          cannot tell what was committed. Delete nothing yet: `paxos-demo backup --from N` saves what replica N still has, in memory or with \
-         --data-dir on its disk. Then start the group anew with empty data directories, and restore it"
+         --data-dir on its disk. Then start the group anew with empty data directories, and restore it; `paxos-demo adopt` does both"
     )]
     StateLost {
         /// Members without memory.

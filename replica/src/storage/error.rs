@@ -87,7 +87,8 @@ pub enum StorageError {
     #[error(
         "{} was written under another configuration (hash {found:016x}, now {expected:016x}): start with the \
          configuration file that it was made with. A replica that only has another address now keeps its old one there as \
-         `first_address`", path.display()
+         `first_address`. If the group was founded anew (`adopt`), do not go back: this directory is of the old one, so move it away, \
+         and start with an empty one and --bootstrap", path.display()
     )]
     WrongConfig {
         /// The file that says so.

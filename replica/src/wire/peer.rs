@@ -321,7 +321,8 @@ impl fmt::Display for Refusal {
                 f,
                 "this replica is known as incarnation {known}, and does not remember that: its data directory was lost or another one \
                  given, and with it what it acknowledged. Give it its directory back. If that is lost for good, start it once with an \
-                 empty one and --replace; if it was, the one that it replaces was started very often: wait a minute, and do so again"
+                 empty one and --replace (if this was such a start, do it again in a minute). If a majority's directories are lost, \
+                 `paxos-demo adopt` makes a new group of what one of the others has"
             ),
             Self::ConfigMismatch { theirs, yours } => write!(
                 f,

@@ -169,7 +169,8 @@ impl Inbox {
                 } else {
                     format!(
                         "{from} has another configuration (hash {config_hash:#018x}): not heard; give every \
-                         member the same cluster.toml"
+                         member the same cluster.toml. After `adopt` that is the new one, and a replica of the old group needs an \
+                         empty directory and --bootstrap with it"
                     )
                 };
                 self.events.warn(About::default().at(from), &text);
