@@ -64,15 +64,7 @@ fn statuses_under_load(backend: BackendChoice, answers: u64) -> Vec<NodeStatus> 
     let spec = Spec { backend, program: PathBuf::from(NODE), ..Spec::new(3).unwrap() };
     let mut cluster = Cluster::start(spec, &Stop::default()).unwrap_or_else(|error| panic!("{error}"));
     let (socket, group) = (cluster.client_socket().unwrap(), cluster.group());
-    let load = Load {
-        clients: 64,
-        payload_bytes: 64,
-        rate: None,
-        reads: None,
-        apart: false,
-        together: 1,
-        keys: None,
-    };
+    let load = Load::closed(64, 64);
     let control = Control::default();
     let outcome = std::thread::scope(|scope| {
         let generator = scope.spawn(|| workload::run(socket, &group, load, &control));
@@ -103,15 +95,7 @@ fn on_the_fast_path_nothing_is_lost_with_leaders_that_die() {
     faults.set_all(&noise).unwrap();
     // Elections take as long as they take.
     let (socket, group) = (cluster.client_socket().unwrap(), cluster.group().with_timeout(PATIENCE));
-    let load = Load {
-        clients: 16,
-        payload_bytes: 64,
-        rate: None,
-        reads: None,
-        apart: false,
-        together: 1,
-        keys: None,
-    };
+    let load = Load::closed(16, 64);
     let control = Control::default();
     let mut dead = Vec::new();
     let mut writer = Client::over(cluster.client_socket().unwrap(), group.clone());

@@ -17,8 +17,7 @@ fn failed(
     watch: impl FnOnce(&mut Watch<'_>) -> Result<(), BenchError>,
 ) -> BenchError {
     let mut clusters: Vec<_> = (0..groups).map(|_| start(loopback(3))).collect();
-    let load =
-        Load { clients: 2, payload_bytes: 8, rate: None, reads: None, apart: false, together: 1, keys: None };
+    let load = Load::closed(2, 8);
     under_load(&mut clusters, load, stop, &mut Progress::new(1), watch).unwrap_err()
 }
 

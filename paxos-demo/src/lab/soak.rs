@@ -278,15 +278,7 @@ pub fn load(
     progress: &mut Progress,
 ) -> Result<Loaded, BenchError> {
     let mut series = vec![Series::new(); cluster.config().replicas.len()];
-    let load = Load {
-        clients,
-        payload_bytes: PAYLOAD_BYTES,
-        rate: None,
-        reads: None,
-        apart: false,
-        together: 1,
-        keys: None,
-    };
+    let load = Load::closed(clients, PAYLOAD_BYTES);
     let (ended_early, mut outcomes) =
         under_load(std::slice::from_mut(cluster), load, stop, progress, |watch| {
             match sample(watch, length, &mut series) {

@@ -57,6 +57,11 @@ pub struct Load {
 }
 
 impl Load {
+    /// The usual mix of requests, in a closed loop.
+    pub fn closed(clients: usize, payload_bytes: usize) -> Self {
+        Self { clients, payload_bytes, rate: None, reads: None, apart: false, together: 1, keys: None }
+    }
+
     /// Whether a single session asks, and asks again as soon as it was answered.
     fn is_dialogue(&self) -> bool {
         self.clients == 1 && self.rate.is_none()

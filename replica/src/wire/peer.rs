@@ -22,7 +22,7 @@
 //! | Founding | any, any | are both of the same founding of the group? |
 //! | Fingerprint, AskFingerprint | leader, followers; back | what one became after an op, for the others to compare |
 //! | Host | any, any | when they meet, and follower, leader, as the answer to a Fingerprint: clock and memory |
-//! | Reach | any, any | likewise, and when it changes, of one that less than usual reaches |
+//! | Reach | any, any | likewise, and when it changes, of one that less than usual reaches, or that asks for jumbo frames |
 //! | Vow | any, any | as Host: for how long nobody else gets a vote |
 //! | Voters | any, any | as Host: who votes, and that its sender knows that this can change |
 //! | Places, Place | any, any | each second, once a member came or moved by the log: how much is known of that, and the rest |

@@ -219,15 +219,7 @@ fn load(
     stop: &Stop,
     progress: &mut Progress,
 ) -> Result<(Duration, Vec<Outcome>), BenchError> {
-    let load = Load {
-        clients: spec.clients,
-        payload_bytes: PAYLOAD_BYTES,
-        rate: None,
-        reads: None,
-        apart: false,
-        together: 1,
-        keys: None,
-    };
+    let load = Load::closed(spec.clients, PAYLOAD_BYTES);
     let length = Duration::from_secs_f64(spec.seconds);
     let cpu = || {
         MachineCpu::now()

@@ -103,11 +103,7 @@ fn sockets<const N: usize>() -> ([UdpSocket; N], ClusterConfig) {
 
 /// Drives `clients` sessions until `answers` answers came, then drains.
 fn drive(config: &ClusterConfig, clients: usize, answers: u64) -> Outcome {
-    drive_load(
-        config,
-        Load { clients, payload_bytes: 64, rate: None, reads: None, apart: false, together: 1, keys: None },
-        answers,
-    )
+    drive_load(config, Load::closed(clients, 64), answers)
 }
 
 fn drive_load(config: &ClusterConfig, load: Load, answers: u64) -> Outcome {
@@ -208,13 +204,7 @@ fn what_came_before_the_end_of_the_window_is_measured() {
     let (group, control) = (Group::new(&config), Control::default());
     let replica = FakeReplica::start(socket, &config, |_| Act::Serve);
     let client = UdpSocket::bind("127.0.0.1:0").unwrap();
-    let mut run = Run::new(
-        client,
-        &group,
-        Load { clients: 1, payload_bytes: 8, rate: None, reads: None, apart: false, together: 1, keys: None },
-        &control,
-    )
-    .unwrap();
+    let mut run = Run::new(client, &group, Load::closed(1, 8), &control).unwrap();
     run.phase = Phase::Measure;
     run.window_start = Some(Instant::now());
     // Already over when the first answer comes.
@@ -283,13 +273,7 @@ fn a_group_that_is_silent_is_counted_and_ends() {
     let control = Control::default();
     control.enter(Phase::Drain);
     let client = UdpSocket::bind("127.0.0.1:0").unwrap();
-    let outcome = run(
-        client,
-        &group,
-        Load { clients: 2, payload_bytes: 8, rate: None, reads: None, apart: false, together: 1, keys: None },
-        &control,
-    )
-    .unwrap();
+    let outcome = run(client, &group, Load::closed(2, 8), &control).unwrap();
     assert!(outcome.errors >= 2);
     assert!(outcome.error_samples[0].contains("may have been applied or not"));
     replica.stop();
@@ -302,22 +286,8 @@ fn values_that_fit_no_datagram_are_refused() {
     let max = payload_bytes_max(&group);
     let control = Control::default();
     control.enter(Phase::Abort);
-    let try_size = |payload_bytes| {
-        run(
-            socket.try_clone().unwrap(),
-            &group,
-            Load {
-                clients: 1,
-                payload_bytes,
-                rate: None,
-                reads: None,
-                apart: false,
-                together: 1,
-                keys: None,
-            },
-            &control,
-        )
-    };
+    let try_size =
+        |payload_bytes| run(socket.try_clone().unwrap(), &group, Load::closed(1, payload_bytes), &control);
     assert!(try_size(max).is_ok());
     assert!(matches!(try_size(max + 1), Err(LoadError::TooLong(_))));
 }
@@ -338,21 +308,7 @@ fn generator_speed() {
         let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
         let ns = std::thread::scope(|scope| {
             let run = scope.spawn(|| {
-                let outcome = run(
-                    socket,
-                    &group,
-                    Load {
-                        clients,
-                        payload_bytes: 64,
-                        rate: None,
-                        reads: None,
-                        apart: false,
-                        together: 1,
-                        keys: None,
-                    },
-                    &control,
-                )
-                .unwrap();
+                let outcome = run(socket, &group, Load::closed(clients, 64), &control).unwrap();
                 cpu_ns() / outcome.checked
             });
             std::thread::sleep(Duration::from_secs(2));
