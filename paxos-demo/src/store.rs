@@ -22,6 +22,7 @@ pub mod command;
 pub mod databases;
 mod encoding;
 mod execute;
+pub(crate) mod gathering;
 mod key;
 pub mod outcome;
 mod pairs;

@@ -16,11 +16,14 @@ use super::command::{Refusal, Shape};
 use super::remote::Remote;
 use super::reply::{Protocol, Reply, write_bulk, write_reply};
 use super::transaction::TOO_NEW;
+use crate::store::gathering::{Gathering, LENGTH_BYTES};
 use crate::store::session::RequestError;
 use crate::store::{
-    COMMAND_HEADER_BYTES, COMMANDS_MAX, Command, Failure, Outcome, SHORT_COMMANDS_MAX, Strings,
+    COMMAND_HEADER_BYTES, COMMANDS_MAX, Command, Failure, KvStore, Outcome, SHORT_COMMANDS_MAX, Strings,
 };
 use electrode::abi;
+use electrode_replica::Verb;
+use electrode_replica::client::session::Commands;
 use electrode_replica::node::process::NodeStatus;
 use std::borrow::Cow;
 use std::collections::VecDeque;
@@ -29,8 +32,6 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-/// Bytes that a command takes among several, besides itself.
-const LENGTH_BYTES: usize = 4;
 // Whatever travels together in a datagram is few enough to be one command.
 const _: () = assert!(abi::PAYLOAD_BYTES_MAX / (COMMAND_HEADER_BYTES + LENGTH_BYTES) <= COMMANDS_MAX);
 /// Datagrams of writes that travel together: they leave at once, and take one round.
@@ -45,7 +46,7 @@ const SIZES_TIME: Duration = Duration::from_millis(200);
 enum Kind {
     /// All of them read.
     Reads,
-    /// Nothing is known but that their results are short.
+    /// All of them write, and their results are short.
     Short,
     /// Only by itself.
     Alone,
@@ -74,7 +75,7 @@ pub struct Pipeline {
     remote: Remote,
     slots: VecDeque<Slot>,
     answers: Vec<u8>,
-    commands: Vec<u8>,
+    commands: Gathering,
     errors: Vec<String>,
     count: usize,
     kind: Kind,
@@ -91,7 +92,7 @@ impl Pipeline {
             remote,
             slots: VecDeque::new(),
             answers: Vec::new(),
-            commands: Vec::new(),
+            commands: Gathering::default(),
             errors: Vec::new(),
             count: 0,
             kind: Kind::Short,
@@ -119,11 +120,10 @@ impl Pipeline {
         command: &Command<'_>,
         shape: Shape,
     ) -> Result<bool, String> {
-        let start = self.commands.len();
-        command.encode(&mut self.commands).map_err(|error| format!("ERR {error}"))?;
+        let at = self.commands.push(command).map_err(|error| format!("ERR {error}"))?;
         let group = self.remote.group();
-        if let Err(error) = group.check(&self.commands[start..]) {
-            self.commands.truncate(start);
+        if let Err(error) = group.check(self.commands.get(at.clone())) {
+            self.commands.take_back(at.start);
             return Err(format!("ERR {error}"));
         }
         let kind = match command {
@@ -136,20 +136,18 @@ impl Pipeline {
             Kind::Short => group.command_bytes_max().min(WRITE_DATAGRAMS * group.part_bytes_max()),
             _ => group.part_bytes_max(),
         };
-        let bytes = COMMAND_HEADER_BYTES + self.commands.len() + (self.count + 1) * LENGTH_BYTES;
-        let fits = bytes <= max
+        let fits = at.end <= max
             && match kind {
                 Kind::Reads => self.kind == Kind::Reads && self.count < self.reads_max,
                 Kind::Short => self.kind == Kind::Short && self.count < SHORT_COMMANDS_MAX,
                 Kind::Alone => false,
             };
         if self.count > 0 && !fits {
-            self.commands.truncate(start);
+            self.commands.take_back(at.start);
             return Ok(false);
         }
         (self.kind, self.count) = (kind, self.count + 1);
-        let command = start..self.commands.len();
-        self.slots.push_back(Slot::There(Asked { command, name, shape }));
+        self.slots.push_back(Slot::There(Asked { command: at, name, shape }));
         Ok(true)
     }
 
@@ -203,8 +201,7 @@ impl Pipeline {
         }
         self.answers.clear();
         self.answers.shrink_to(OUTPUT_BYTES);
-        self.commands.clear();
-        self.commands.shrink_to(OUTPUT_BYTES);
+        self.commands.clear(OUTPUT_BYTES);
         self.portion = usize::MAX;
         false
     }
@@ -280,7 +277,13 @@ impl Pipeline {
     /// Asks the group for what comes next, and appends the replies; or finds that it has to ask for less.
     async fn execute(&mut self, protocol: Protocol, output: &mut Vec<u8>) {
         let count = self.count.min(self.portion);
-        let result = match self.remote.request(&encode(&self.commands, &self.slots, count)).await {
+        let command = self.commands.join(row(&self.slots, count), count);
+        let verb = match self.kind {
+            Kind::Reads => Verb::Read,
+            Kind::Short => Verb::Write,
+            Kind::Alone => KvStore::verb(command),
+        };
+        let result = match self.remote.request_as(verb, command).await {
             Ok(result) => result,
             // A leader that does not know one of them refuses all.
             Err(RequestError::Full | RequestError::Refused) if count > 1 => return self.portion = 1,
@@ -318,20 +321,13 @@ fn is_too_long(outcome: &Outcome<'_>) -> bool {
     }
 }
 
-/// The next `count` commands as one.
-fn encode<'a>(commands: &'a [u8], slots: &VecDeque<Slot>, count: usize) -> Cow<'a, [u8]> {
-    let mut next = slots.iter().filter_map(|slot| match slot {
-        Slot::There(asked) => Some(&commands[asked.command.clone()]),
+/// Where the next `count` commands are.
+fn row(slots: &VecDeque<Slot>, count: usize) -> Range<usize> {
+    let asked = slots.iter().filter_map(|slot| match slot {
+        Slot::There(asked) => Some(asked.command.clone()),
         Slot::Here(_) => None,
     });
-    if count == 1 {
-        return Cow::Borrowed(next.next().unwrap_or_default());
-    }
-    let mut bytes = Vec::with_capacity(COMMAND_HEADER_BYTES + commands.len() + count * LENGTH_BYTES);
-    let mut part = Vec::with_capacity(count);
-    part.extend(next.take(count));
-    Command::Many { commands: Strings::new(&part) }.encode(&mut bytes).expect("they are short");
-    Cow::Owned(bytes)
+    asked.take(count).reduce(|row, next| row.start..next.end).unwrap_or_default()
 }
 
 /// What is said of a request that failed.

@@ -10,9 +10,11 @@ use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
 use tokio::time::Sleep;
 
 use super::connection::{budget, permits};
-use crate::store::Command;
+use crate::store::KvStore;
 use crate::store::client::{open_socket, passing};
 use crate::store::session::{Group, RequestError, Session, Step, random_id};
+use electrode_replica::Verb;
+use electrode_replica::client::session::Commands;
 use electrode_replica::node::hatch::{Hatch, Place};
 use electrode_replica::node::process::NodeStatus;
 use electrode_replica::wire::message::Packet;
@@ -87,7 +89,7 @@ impl Remote {
     /// The same, that reaches `member` through its hatch.
     #[must_use]
     pub fn beside(self, member: usize, hatch: &Hatch) -> Self {
-        Self { near: Some((member, hatch.place())), ..self }
+        Self { session: self.session.beside(member), near: Some((member, hatch.place())), ..self }
     }
 
     /// Whether reads are answered by a member from what it has, however old.
@@ -137,17 +139,22 @@ impl Remote {
 
     /// Has a checked command executed once and returns its result.
     pub async fn request(&mut self, command: &[u8]) -> Result<Vec<u8>, RequestError> {
+        self.request_as(KvStore::verb(command), command).await
+    }
+
+    /// The same for whoever knows what the command wants.
+    pub(super) async fn request_as(&mut self, verb: Verb, command: &[u8]) -> Result<Vec<u8>, RequestError> {
         self.release();
         let Self { group, session, local, socket, near, buffer, timer, room, permit } = self;
         let session = match local {
-            Some((member, local)) if Command::parse(command).is_ok_and(|command| command.is_read()) => {
+            Some((member, local)) if verb == Verb::Read => {
                 local.set_target(*member);
                 local
             }
             _ => session,
         };
         let mut now = Instant::now();
-        session.begin(group, command, now);
+        session.begin_as(group, verb, command, now);
         let mut step = Step::Send;
         loop {
             let until = match step {

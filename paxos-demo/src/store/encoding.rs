@@ -28,7 +28,7 @@ const EXPIRE: u8 = 11;
 const PERSIST: u8 = 12;
 const TTL: u8 = 13;
 const DB_SIZE: u8 = 14;
-const MANY: u8 = 15;
+pub(super) const MANY: u8 = 15;
 const WATCH: u8 = 16;
 const IF_UNCHANGED: u8 = 17;
 const FLUSH: u8 = 18;
@@ -89,7 +89,7 @@ impl<'a> Command<'a> {
             MSET if !n.is_multiple_of(2) => return Err(CommandError::Unpaired),
             MSET => return Ok(Self::MSet { pairs: Strings::parse(n, fields.rest())? }),
             MANY if n as usize > COMMANDS_MAX => return Err(CommandError::TooMany(n)),
-            MANY => return Self::parse_many(Strings::parse(n, fields.rest())?),
+            MANY => return Self::parse_many(n, fields.rest()),
             WATCH => return Ok(Self::Watch { keys: Strings::parse(n, fields.rest())? }),
             IF_UNCHANGED => return Self::parse_if_unchanged(fields.bytes(n)?, fields.rest()),
             COMMIT => return Self::parse_commit(fields.bytes(n)?, fields),
@@ -136,13 +136,12 @@ impl<'a> Command<'a> {
         Ok(command)
     }
 
-    fn parse_many(commands: Strings<'a>) -> Result<Self, CommandError> {
-        for command in commands.iter() {
-            if matches!(command.first(), Some(&(MANY | WATCH | IF_UNCHANGED | COMMIT))) {
-                return Err(CommandError::Nested);
-            }
-            Self::parse(command)?;
-        }
+    fn parse_many(count: u32, bytes: &'a [u8]) -> Result<Self, CommandError> {
+        let commands = Strings::parse_with(count, bytes, |command| match command {
+            _ if Self::plain(command).is_some() => Ok(()),
+            [MANY | WATCH | IF_UNCHANGED | COMMIT, ..] => Err(CommandError::Nested),
+            _ => Self::parse_any(command).map(drop),
+        })?;
         Ok(Self::Many { commands })
     }
 

@@ -25,10 +25,20 @@ impl<'a> Strings<'a> {
 
     /// Reads `count` strings, which must be all that there is.
     pub(super) fn parse(count: u32, bytes: &'a [u8]) -> Result<Self, CommandError> {
+        Self::parse_with(count, bytes, |_| Ok(()))
+    }
+
+    /// The same, if `check` takes each of them.
+    #[inline]
+    pub(super) fn parse_with(
+        count: u32,
+        bytes: &'a [u8],
+        check: impl Fn(&'a [u8]) -> Result<(), CommandError>,
+    ) -> Result<Self, CommandError> {
         let mut fields = Fields(bytes);
         for _ in 0..count {
             let length = fields.u32()?;
-            fields.bytes(length)?;
+            check(fields.bytes(length)?)?;
         }
         fields.end()?;
         Ok(Self(Form::Encoded { count: count as usize, bytes }))

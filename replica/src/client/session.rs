@@ -45,6 +45,8 @@ pub fn random_id() -> u64 {
 
 /// Requests that stay short after a long one got no answer; then it is tried again.
 const SHORT_FOR: u32 = 1000;
+/// Longest command that goes whole to a member that is near.
+const NEAR_BYTES_MAX: usize = 16 * 1024;
 
 /// What to do next.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -81,6 +83,8 @@ pub struct Session<C = ()> {
     request: u64,
     busy: bool,
     target: usize,
+    /// The member that is reached without a network.
+    near: Option<usize>,
     /// Whom the request under way went to last.
     asked: usize,
     /// Datagrams of the request, back to back, each of `stride` bytes but the last.
@@ -140,6 +144,7 @@ impl<C> Session<C> {
             request: 0,
             busy: false,
             target,
+            near: None,
             packet: Vec::new(),
             stride: 1,
             upload: None,
@@ -164,6 +169,12 @@ impl<C> Session<C> {
     #[must_use]
     pub fn with_local_reads(self) -> Self {
         Self { local: LOCAL, ..self }
+    }
+
+    /// `member` is reached without a network, so a command of some datagrams goes to it in one packet.
+    #[must_use]
+    pub fn beside(self, member: usize) -> Self {
+        Self { near: Some(member), ..self }
     }
 
     /// A session that its caller began in another life, and of which nobody else knows.
@@ -280,7 +291,8 @@ impl<C> Session<C> {
         self.reason = "no answer";
         self.short_for = self.short_for.saturating_sub(1);
         let payload_bytes = group.payload_bytes(self.short_for > 0);
-        if command.len() <= part_bytes_max(payload_bytes) {
+        let is_near = self.near == Some(self.target);
+        if command.len() <= if is_near { NEAR_BYTES_MAX } else { part_bytes_max(payload_bytes) } {
             let request = ClientRequest { client: self.id, request: self.request, attempt: 0, command };
             group.encode_request(&request, &mut self.packet);
             self.stride = self.packet.len();
@@ -377,19 +389,25 @@ impl<C> Session<C> {
     /// Nothing gets there. A network that does not hold a long datagram may drop it without a word, so the request goes on in
     /// short ones, and so do those that follow for a while.
     fn send_short(&mut self, group: &Group) {
-        let short = group.payload_bytes(true);
-        if self.stride <= HEADER_BYTES + short {
-            return;
+        if self.cut(group.payload_bytes(true)) {
+            self.short_for = SHORT_FOR;
+        }
+    }
+
+    /// The request goes on in payloads of so many bytes, if it had longer ones. Whether it had.
+    fn cut(&mut self, payload_bytes: usize) -> bool {
+        if self.stride <= HEADER_BYTES + payload_bytes {
+            return false;
         }
         let upload = match self.upload.take() {
-            Some(upload) => upload.in_payloads_of(short),
-            None => match group.parse(&self.packet) {
-                Some(Packet::Request(request)) => Upload::new(request.command, short),
-                _ => return,
+            Some(upload) => upload.in_payloads_of(payload_bytes),
+            None => match Packet::parse(&self.packet[HEADER_BYTES..]) {
+                Ok(Packet::Request(request)) => Upload::new(request.command, payload_bytes),
+                _ => return false,
             },
         };
         self.send_in_parts(upload);
-        self.short_for = SHORT_FOR;
+        true
     }
 
     /// Whether the request under way is a read.
@@ -423,7 +441,7 @@ impl<C> Session<C> {
         self.id = random_id();
         (self.writes, self.reads, self.request) = (1, 0, 1);
         if self.upload.is_none()
-            && let Some(Packet::Request(request)) = group.parse(&self.packet)
+            && let Ok(Packet::Request(request)) = Packet::parse(&self.packet[HEADER_BYTES..])
         {
             let command = request.command.to_vec();
             let request = ClientRequest { client: self.id, request: 1, attempt: 0, command: &command };
@@ -437,6 +455,9 @@ impl<C> Session<C> {
 
     fn send(&mut self, group: &Group, now: Instant) -> Step {
         self.tries += 1;
+        if self.near != Some(self.target) {
+            self.cut(group.payload_bytes(self.short_for > 0));
+        }
         if let Some(upload) = &mut self.upload {
             upload.resume();
         }

@@ -4,7 +4,7 @@
 //! would let a retry go unanswered for ever after a failed view change (B4). This map dies with the
 //! leadership; the table is replicated.
 
-use std::collections::HashMap;
+use std::collections::hash_map::{Entry, HashMap};
 use std::net::SocketAddr;
 
 #[derive(Copy, Clone, Debug)]
@@ -29,7 +29,7 @@ pub enum InFlightLookup {
 /// Accepted requests that wait for their commit.
 #[derive(Clone, Debug, Default)]
 pub struct InFlight {
-    by_client: HashMap<u64, Waiting>,
+    by_client: HashMap<u64, Waiting, ahash::RandomState>,
 }
 
 impl InFlight {
@@ -54,12 +54,10 @@ impl InFlight {
 
     /// The request committed: where its reply goes, if anybody waits for it.
     pub fn complete(&mut self, client: u64, request: u64) -> Option<SocketAddr> {
-        let waiting = *self.by_client.get(&client)?;
-        if waiting.request != request {
-            return None;
+        match self.by_client.entry(client) {
+            Entry::Occupied(waiting) if waiting.get().request == request => Some(waiting.remove().reply_to),
+            _ => None,
         }
-        self.by_client.remove(&client);
-        Some(waiting.reply_to)
     }
 
     /// Number of sessions with a request in flight.

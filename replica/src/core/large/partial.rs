@@ -57,8 +57,10 @@ impl Partial {
     }
 
     fn drop_command(&mut self) {
-        if self.next > 0 || self.command.capacity() > 0 {
-            *self = Self::default();
+        (self.client, self.request, self.next, self.parts) = (0, 0, 0, 0);
+        self.command.clear();
+        if self.command.capacity() > SHORT_BYTES {
+            self.command = Vec::new();
         }
     }
 }

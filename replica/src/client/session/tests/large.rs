@@ -197,3 +197,28 @@ fn a_long_result_is_pulled_from_the_one_that_has_it() {
     assert_eq!(session.target(), 0);
     assert!(matches!(group.parse(packet(&session)), Some(Packet::Have(_))));
 }
+
+#[test]
+fn a_command_goes_whole_to_who_is_near_and_in_parts_to_anybody_else() {
+    let (group, now, command) = (group(), Instant::now(), [7; 5000]);
+    let begun = |target| {
+        let mut session = Session::<()>::new(target).beside(0);
+        session.begin_as(&group, Verb::Write, &command, now);
+        session
+    };
+    let joined = |session: &Session| -> Vec<u8> {
+        let part = |datagram| match group.parse(datagram) {
+            Some(Packet::Part(part)) => part.bytes,
+            other => panic!("{other:?}"),
+        };
+        session.packets().flat_map(part).copied().collect()
+    };
+    assert_eq!(joined(&begun(1)), command);
+
+    let mut session = begun(0);
+    let whole = Packet::parse(&packet(&session)[HEADER_BYTES..]);
+    assert!(matches!(whole, Ok(Packet::Request(request)) if request.command == command));
+    let elsewhere = answer(&session, 1, ReplyStatus::NotLeader, 1);
+    assert_eq!(session.on_reply(&group, &elsewhere, now), Step::Send);
+    assert_eq!((session.target(), joined(&session)), (1, command.to_vec()));
+}
