@@ -32,6 +32,11 @@ const PIPELINE_FULL: usize = 32;
 /// How many times longer a leader waits for acks that wait for disks.
 const SYNC_PATIENCE: u64 = 10;
 
+/// After so many notices of a commit in a row that a Prepare made needless, the next one waits so many times longer: its timer
+/// wakes a thread for nothing, and followers under such a load look at their logs only every few milliseconds.
+const BUSY_NOTICES: u32 = 64;
+const BUSY_PATIENCE: u64 = 4;
+
 /// What only a leader has. It is made when the gate opens and dies with the leadership.
 #[derive(Debug)]
 pub(super) struct Leader {
@@ -65,6 +70,8 @@ pub(super) struct Leader {
     pub(super) resender: Resender,
     /// When the followers are told of a commit that no Prepare took along.
     pub(super) notice_at: u64,
+    /// Those that a Prepare did, since one was sent.
+    notices_saved: u32,
     /// When the followers hear from this leader again, whatever happens.
     heartbeat_at: u64,
     /// Last op that the followers were told to be everywhere.
@@ -98,6 +105,7 @@ impl Leader {
             quorum: OpNumber(0),
             resender: Resender::new(config, last_op),
             notice_at: NEVER,
+            notices_saved: 0,
             heartbeat_at: now + config.heartbeat_ns,
             told_stable: OpNumber(0),
             housekeeping_at: NEVER,
@@ -187,7 +195,8 @@ impl<M: StateMachine> Replica<M> {
         }
         leader.stuck_since = if leader.rounds.is_empty() { NEVER } else { self.now };
         if leader.notice_at == NEVER {
-            leader.notice_at = self.now + self.config.commit_notice_delay_ns;
+            let patience = if leader.notices_saved >= BUSY_NOTICES { BUSY_PATIENCE } else { 1 };
+            leader.notice_at = self.now + patience * self.config.commit_notice_delay_ns;
         }
         self.apply_committed();
         self.answer_reads();
@@ -327,6 +336,7 @@ impl<M: StateMachine> Replica<M> {
         self.stages.queued.note(self.now.saturating_sub(since));
         leader.stuck_since = leader.stuck_since.min(self.now);
         leader.resender.sent(self.now);
+        leader.notices_saved = leader.notices_saved.saturating_add((leader.notice_at != NEVER).into());
         leader.told(self.now, &self.config);
         if leader.housekeeping_at == NEVER {
             leader.housekeeping_at = self.now + self.config.heartbeat_ns;
@@ -349,6 +359,7 @@ impl<M: StateMachine> Replica<M> {
         self.counters.repairs += leader.resender.go_on(now, &self.log, self.commit, &mut self.outbox);
         if now >= leader.notice_at || now >= leader.heartbeat_at {
             leader.told(now, &self.config);
+            leader.notices_saved = 0;
             self.counters.commit_notices += 1;
             self.outbox.push(Action::CommitNotice { commit: self.commit });
         }

@@ -175,6 +175,27 @@ fn a_quorum_within_a_batch_commits_that_much() {
 }
 
 #[test]
+fn a_busy_leader_announces_its_last_commit_later_and_the_next_one_as_ever() {
+    let mut replica = leading(3);
+    let mut delay_after = |ops: std::ops::RangeInclusive<u64>, now: u64| {
+        for number in ops {
+            ask(&mut replica, now, number, 1, &set("v"));
+            drain(&mut replica);
+            [1, 2].into_iter().for_each(|peer| replica.on_acked(id(peer), op(number)));
+            replica.on_quorum(now, op(number));
+            drain(&mut replica);
+        }
+        (1..10).find(|ms| {
+            replica.on_tick(now + ms * MS);
+            drain(&mut replica).iter().any(|action| matches!(action, Action::CommitNotice { .. }))
+        })
+    };
+    assert_eq!(delay_after(1..=10, 0), Some(1));
+    assert_eq!(delay_after(11..=100, 10 * MS), Some(4));
+    assert_eq!(delay_after(101..=101, 20 * MS), Some(1));
+}
+
+#[test]
 fn commits_ride_on_prepares_and_are_announced_when_there_are_none() {
     let mut replica = leading(3);
     ask(&mut replica, 0, 1, 1, &set("v"));
