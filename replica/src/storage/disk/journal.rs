@@ -122,18 +122,12 @@ impl Journal {
     ) -> Result<(), StorageError> {
         // One that is not newer than ours says nothing new.
         let snapshot = snapshot.filter(|(op, _)| *op > self.ledger.base());
-        let mut ledger = self.ledger.clone();
-        ledger.cut(keep);
-        // A batch that `keep` parts is gone whole. The reader may no longer see it, so it is told.
-        let keep = ledger.end();
-        if let Some((op, _)) = &snapshot {
-            ledger.snapshot(*op);
-        }
-        let base = ledger.base();
+        let (covered, segment) = (snapshot.as_ref().map(|(op, _)| *op), self.current());
+        let base = covered.unwrap_or(self.ledger.base());
         let entries = || entries.iter().filter(|entry| entry.last > base);
-        for entry in entries() {
-            ledger.stage(Placed::new(entry, self.current()))?;
-        }
+        let placed = entries().map(|entry| Placed::new(entry, segment));
+        // A batch that `keep` parts is gone whole. The reader may no longer see it, so it is told.
+        let keep = self.ledger.install(keep, covered, placed)?;
         // The file takes effect with the record that refers to it.
         let snapshot = snapshot
             .map(|(op, bytes)| {
@@ -146,7 +140,6 @@ impl Journal {
             record::put_entry(&mut self.buffer, self.salt, self.synced, entry, true);
             self.write_if_large()?;
         }
-        self.ledger = ledger;
         if let Some(snapshot) = snapshot {
             self.refer_to(snapshot);
         }

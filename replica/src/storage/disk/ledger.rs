@@ -21,7 +21,7 @@ impl Span for LogEntry {
 }
 
 /// A snapshot's op, and batches behind it.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(super) struct Ledger<T> {
     spans: VecDeque<T>,
     /// Everything up to here is in the snapshot.
@@ -83,6 +83,29 @@ impl<T: Span> Ledger<T> {
         self.gone = self.gone.min(keep);
     }
 
+    /// [Cuts](Self::cut), takes a [snapshot](Self::snapshot) and [stages](Self::stage) batches: all of it or nothing, and in a time that
+    /// does not grow with what is kept, for no client is served meanwhile. Returns where the cut was made.
+    pub(super) fn install(
+        &mut self,
+        keep: OpNumber,
+        snapshot: Option<OpNumber>,
+        spans: impl Iterator<Item = T> + Clone,
+    ) -> Result<OpNumber, StorageError>
+    where
+        T: Clone,
+    {
+        let change = |ledger: &mut Self| {
+            ledger.cut(keep);
+            let end = ledger.end();
+            snapshot.into_iter().for_each(|op| ledger.snapshot(op));
+            spans.clone().try_for_each(|span| ledger.stage(span)).map(|()| end)
+        };
+        // Whether they fit depends on the last batch that stays, and on no other.
+        let last = self.spans.iter().rfind(|span| span.ops().1 <= keep);
+        change(&mut Self { spans: last.cloned().into_iter().collect(), ..*self })?;
+        change(self)
+    }
+
     /// Appends a batch of an installation. The first may begin before the end of what the snapshot covers, for
     /// batches keep their boundaries (L6); one that is covered whole is passed over.
     pub(super) fn stage(&mut self, span: T) -> Result<(), StorageError> {
@@ -106,5 +129,42 @@ impl<T: Span> Ledger<T> {
         while self.spans.front().is_some_and(|span| span.ops().1 <= op) {
             self.spans.pop_front();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    /// One op, that counts how often any is looked at or copied.
+    struct Counted<'a>(u64, &'a Cell<u64>);
+
+    impl Span for Counted<'_> {
+        fn ops(&self) -> (OpNumber, OpNumber) {
+            self.1.set(self.1.get() + 1);
+            (OpNumber(self.0), OpNumber(self.0))
+        }
+    }
+
+    impl Clone for Counted<'_> {
+        fn clone(&self) -> Self {
+            Self(self.ops().0.0, self.1)
+        }
+    }
+
+    #[test]
+    fn an_installation_is_all_or_nothing_and_leaves_alone_what_is_kept() {
+        let looks = Cell::new(0);
+        let mut ledger = Ledger::of_snapshot(OpNumber(0));
+        (1..=10_000).for_each(|op| ledger.append(Counted(op, &looks)).unwrap());
+        looks.set(0);
+        let new = |ops: [u64; 2]| ops.into_iter().map(|op| Counted(op, &looks));
+        assert!(ledger.install(OpNumber(9998), Some(OpNumber(2)), new([9999, 10_001])).is_err());
+        assert_eq!((ledger.base(), ledger.end()), (OpNumber(0), OpNumber(10_000)));
+        assert_eq!(ledger.install(OpNumber(9997), None, new([9998, 9999])).unwrap(), OpNumber(9997));
+        assert_eq!((ledger.spans.len(), ledger.end()), (9999, OpNumber(9999)));
+        assert!(looks.get() < 100, "{} looks", looks.get());
     }
 }
