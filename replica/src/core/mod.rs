@@ -90,7 +90,7 @@ mod settings;
 mod start;
 mod suspicion;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod trail;
 mod view_change;
 mod votes;

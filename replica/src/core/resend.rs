@@ -18,7 +18,7 @@ use electrode::types::{OpNumber, ReplicaId, ReplicaSet};
 /// Batches that leave at once for one who misses many, and the time until more do.
 const AT_ONCE: usize = 32;
 const PAUSE_NS: u64 = 100_000;
-/// One who lacks more committed ops than so many answers hold is far behind. While others commit he is owed three ops for two new ones.
+/// One who lacks more committed ops than so many answers hold is far behind. While others commit he is owed two ops for each new one.
 const FAR_ANSWERS: u64 = 16;
 /// What he is owed is spread over so many portions: after a pause many ops commit at once, and those behind them wait already.
 const SPREAD: u64 = 16;
@@ -238,8 +238,7 @@ impl Resender {
         let is_far = peer.repaired.0 + FAR_ANSWERS * self.repair_ops < commit.0;
         let meanwhile = peer.pace.look(now, commit).filter(|_| is_far);
         if let Some(meanwhile) = &meanwhile {
-            peer.owed =
-                (peer.owed + (3 * (commit.0 - meanwhile.after.0)).div_ceil(2)).min(SPREAD * self.repair_ops);
+            peer.owed = (peer.owed + 2 * (commit.0 - meanwhile.after.0)).min(SPREAD * self.repair_ops);
             peer.credit = peer.credit.max(peer.owed / SPREAD);
             peer.paced_until = now + pace::PAUSE_NS;
         }

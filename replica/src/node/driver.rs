@@ -362,7 +362,7 @@ impl<M: StateMachine> Driver<M> {
         let mut courtesy = (kernel_acks && !replica.is_leading()).then(Courtesy::default);
         let mut taking = Taking { replica, storage: &mut **storage, inbox, now, kept: Ok(()) };
         let polled = endpoint.elec_poll_message(datagrams, &mut |event| match &mut courtesy {
-            Some(courtesy) => taking.take_in_steps(&event, courtesy),
+            Some(courtesy) => taking.take_in_steps(&event, || courtesy.after_step()),
             None => taking.take(&event),
         });
         self.offers += courtesy.map_or(0, |courtesy| courtesy.offers);

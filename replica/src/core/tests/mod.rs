@@ -144,7 +144,7 @@ fn following_with(config: ReplicaConfig) -> Replica {
     replica
 }
 
-fn following(members: usize) -> Replica {
+pub(crate) fn following(members: usize) -> Replica {
     following_with(config(1, members))
 }
 
@@ -158,7 +158,7 @@ fn follower(me: u8, members: usize) -> Replica {
     replica
 }
 
-fn set(value: &str) -> Vec<u8> {
+pub(crate) fn set(value: &str) -> Vec<u8> {
     let mut bytes = Vec::new();
     Command::Set { key: b"k", value: value.as_bytes() }.encode(&mut bytes).unwrap();
     bytes
@@ -177,7 +177,7 @@ fn ask(replica: &mut Replica, now: u64, client: u64, request: u64, command: &[u8
 }
 
 /// The payload of one Prepare.
-fn payload(entries: &[(u64, u64, &[u8])]) -> Bytes {
+pub(crate) fn payload(entries: &[(u64, u64, &[u8])]) -> Bytes {
     let mut bytes = Vec::new();
     batch::encode_header(0, &mut bytes);
     for (client, request, command) in entries {

@@ -159,7 +159,7 @@ fn who_misses_much_gets_a_little_at_a_time_and_all_of_it_soon() {
 }
 
 #[test]
-fn who_is_far_behind_gets_three_ops_for_two_that_commit_meanwhile() {
+fn who_is_far_behind_gets_two_ops_for_each_that_commits_meanwhile() {
     let mut leader = with_prepared(3, 1000, |config| config.repair_ops = 30);
     let need = |leader: &mut Replica, now, commit, have| {
         leader.on_quorum(now, op(commit));
@@ -172,8 +172,8 @@ fn who_is_far_behind_gets_three_ops_for_two_that_commit_meanwhile() {
         .len()
     };
     assert_eq!(need(&mut leader, 0, 600, 0), 30);
-    // After a pause 64 ops commit at once: 96 are owed, and each portion is a sixteenth of what still is.
-    assert_eq!(need(&mut leader, MS, 664, 30), 6);
+    // After a pause 48 ops commit at once: 96 are owed, and each portion is a sixteenth of what still is.
+    assert_eq!(need(&mut leader, MS, 648, 30), 6);
     assert_eq!([1, 2, 4].map(|n| tick(&mut leader, MS + n * 100_000).len()), [0, 5, 5]);
     assert_eq!(tick(&mut leader, 4 * MS).len(), 14, "nothing commits any more");
     assert_eq!(need(&mut leader, 6 * MS, 906, 800), 30, "a near one may be needed any moment");
