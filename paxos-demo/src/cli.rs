@@ -33,6 +33,7 @@ mod soak;
 mod status;
 pub mod stop;
 mod stop_replica;
+mod sweeper;
 #[cfg(test)]
 mod tests;
 mod values;

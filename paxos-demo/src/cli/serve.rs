@@ -8,6 +8,7 @@ use electrode::config::{EndpointConfig, TcMechanism};
 use electrode_replica::Maker;
 use electrode_replica::node::opening::{OpenError, Opening};
 
+use super::sweeper::Sweeper;
 use crate::cli::privileges::{self, PrivilegeError};
 use crate::cli::{ReplicaArgs, TcChoice};
 use crate::cli::{leave, log};
@@ -225,6 +226,7 @@ pub fn run_replica(args: &ReplicaArgs) -> Result<(), ServeError> {
     }
     // What is to come goes through descriptors, mapped maps and the guard of a clsact filter.
     electrode::privileges::drop_all()?;
+    let _sweeper = Sweeper::start().map_err(|source| ServeError::Io { what: "starting a thread", source })?;
     let mut driver = opened.into_driver(Maker::<KvStore>::default()).map_err(|error| refused(error, None))?;
     driver.leaves_as(leave.said);
     driver.guide(clients);
