@@ -1,7 +1,7 @@
 //! Who notices that a group does not serve, and when it does again.
 //!
 //! Two kinds, since they answer two questions. *Probes* ask how long the group takes: a fresh small write every
-//! few milliseconds to each replica in turn, none of them sent twice. The *client* asks how long a client waits:
+//! millisecond to each replica, none of them sent twice. The *client* asks how long a client waits:
 //! one request after the other, with the retries of the library, as the command line and the Redis front-end
 //! do it.
 
@@ -20,7 +20,7 @@ use crate::store::client::Client;
 use crate::store::session::{Group, Session};
 use electrode_replica::wire::message::ReplyStatus;
 
-/// Pause between two probes.
+/// Pause between two probes of a replica: no shorter gap can be told.
 const PROBE_EVERY: Duration = Duration::from_millis(1);
 /// After this a probe is not waited for any more.
 const PROBE_PATIENCE: Duration = Duration::from_millis(100);
@@ -120,7 +120,7 @@ fn probe(socket: &UdpSocket, group: &Group, served: &Sender<Served>, stop: &Atom
     while !stop.load(Ordering::Relaxed) {
         let now = Instant::now();
         if now >= next {
-            next = now + PROBE_EVERY;
+            next = now + PROBE_EVERY / group.members().len() as u32;
             under_way.retain(|_, called| now.duration_since(*called) < PROBE_PATIENCE);
             let mut session = Session::new(target);
             session.begin(group, &command, now);
