@@ -22,6 +22,10 @@ pub struct RejoinArgs {
     /// Size of the state that is fetched, in MB.
     #[arg(long, value_name = "MB", default_value_t = 1000, value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
     pub state_mb: u64,
+    /// Time between the follower's death and its start, which is not measured. A virtual machine may stand still meanwhile, while its
+    /// host takes back the memory that was freed.
+    #[arg(long, default_value_t = 0, value_name = "SECONDS")]
+    pub away: u16,
     /// Length of the windows that are compared with it. A machine's rare stalls count alike only if they are about as long as the transfer.
     #[arg(long, default_value_t = 5.0, value_parser = seconds)]
     pub seconds: f64,

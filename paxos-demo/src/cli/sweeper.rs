@@ -1,7 +1,7 @@
 //! Memory that was freed goes back to the system on a thread of its own.
 //!
 //! Left to itself the allocator does that a second later, on whichever thread happens to call it then. After a log or a snapshot was let
-//! go of, that takes tens of milliseconds, in which the thread serves nobody.
+//! go of, that can take 15 ms, in which the thread serves nobody.
 
 use std::io;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};

@@ -86,6 +86,9 @@ pub fn run(args: &RejoinArgs, stop: &Stop) -> Result<u8, BenchError> {
         let before = half.undisturbed(&mut cluster, length)?;
         let id = follower(&cluster)?;
         cluster.kill(id).map_err(system("kill a follower"))?;
+        if stop.sleep(Duration::from_secs(args.away.into())) {
+            return Err(ClusterError::Interrupted.into());
+        }
         let started = Instant::now();
         cluster.restart(id)?;
         let ((seconds, leader_mb), meanwhile) =
