@@ -17,7 +17,9 @@
 //! [`peers`] is something else: whole groups of other systems beside ours, for `scripts/bench --peers`. [`omni`] is the
 //! one of them that is built here.
 //!
-//! [`visits`] is our nodes in a program of one's own beside openraft, for `scripts/bench --visits`.
+//! [`visits`] is our nodes in a program of one's own beside openraft, for `scripts/bench --visits`. [`transactions`] is SmallBank and
+//! TATP on a service whose reads carry versions, for `scripts/bench --transactions`. [`memcached`] is what reads are
+//! compared with.
 //!
 //! Without privileges the socket figures run on loopback and a line `SKIPPED` says why.
 //! `cargo bench -p bench -- --test`, like `cargo test -p bench`, runs everything once without measuring.
@@ -27,10 +29,12 @@ mod group;
 mod site;
 
 pub mod frames;
+pub mod memcached;
 pub mod omni;
 pub mod peers;
 pub mod programs;
 pub mod run_stats;
+pub mod transactions;
 pub mod visits;
 pub use comparison::{Comparison, Effort};
 pub use group::{Group, GroupConfig};

@@ -1,0 +1,75 @@
+//! `scripts/bench --memcached`: linearizable GETs of a group beside those of one memcached ([`bench::memcached`]).
+
+use std::error::Error;
+use std::process::ExitCode;
+
+use bench::memcached;
+use bench::peers::{Shape, System};
+use clap::Parser;
+use paxos_demo::bench::progress::Progress;
+use paxos_demo::bench::run;
+use paxos_demo::bench::table::{grouped, table};
+use paxos_demo::cli::EXIT_FAILED;
+use paxos_demo::report::quantile;
+use paxos_demo::stop::Stop;
+
+/// GETs a second of five replicas, and of one memcached with one thread and no replica: both over UDP, in interleaved pairs.
+#[derive(Debug, Parser)]
+#[command(name = "scripts/bench --memcached")]
+struct Args {
+    /// Closed-loop clients.
+    #[arg(long, value_delimiter = ',', default_value = "1,16,64", value_parser = clap::value_parser!(u16).range(1..=64))]
+    clients: Vec<u16>,
+    /// Each request is a packet of its own.
+    #[arg(long)]
+    apart: bool,
+    /// Pairs of runs of a second with each number of clients.
+    #[arg(long, default_value_t = 9, value_parser = clap::value_parser!(u16).range(1..=1000))]
+    repeat: u16,
+}
+
+fn main() -> ExitCode {
+    match compare(&Args::parse()) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("error: {error}");
+            ExitCode::from(EXIT_FAILED)
+        }
+    }
+}
+
+fn compare(args: &Args) -> Result<(), Box<dyn Error>> {
+    electrode::fabric::available()?;
+    let stop = Stop::on_signals()?;
+    let program = std::env::current_exe()?.with_file_name(System::Ebpf.program());
+    let mut progress = Progress::new(args.clients.len() * usize::from(args.repeat));
+    let mut rows = Vec::new();
+    for &clients in &args.clients {
+        let (shape, mut pairs) =
+            (Shape { clients: clients.into(), seconds: 1.0, ..Shape::default() }, Vec::new());
+        for repeat in 0..usize::from(args.repeat) {
+            progress.begin(&format!("clients: {clients}"));
+            let mut spec = System::Ebpf.run_spec(&shape, repeat, program.clone());
+            (spec.setting.reads, spec.setting.apart) = (Some(100), args.apart);
+            let theirs = || memcached::gets_per_second(&shape, args.apart, &stop);
+            // Nobody is always first on a machine that has just rested.
+            let before = (repeat % 2 == 0).then(theirs).transpose()?;
+            let ours = run::measure(&spec, &stop, &mut progress)?;
+            if let Some(problem) = ours.problems.first() {
+                return Err(format!("a wrong answer: {problem}").into());
+            }
+            let (ours, theirs) = (ours.run.throughput_rps, before.map_or_else(theirs, Ok)?);
+            progress.end(&format!("{} and {} GETs/s", grouped(ours), grouped(theirs)));
+            pairs.push([ours, theirs, ours / theirs]);
+        }
+        let at = |column: usize, q| {
+            quantile(&pairs.iter().map(|pair| pair[column]).collect::<Vec<_>>(), q).unwrap_or(0.0)
+        };
+        let ratio = format!("x{:.2} ({:.2}-{:.2})", at(2, 0.5), at(2, 0.25), at(2, 0.75));
+        rows.push(vec![clients.to_string(), grouped(at(0, 0.5)), grouped(at(1, 0.5)), ratio]);
+    }
+    progress.finish();
+    println!("{}", table(["clients", "ours, GETs/s", "memcached", "ratio"], 0, rows));
+    println!("Medians of {} pairs, quartiles in brackets. All answers were right.", args.repeat);
+    Ok(())
+}

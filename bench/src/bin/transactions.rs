@@ -1,0 +1,122 @@
+//! `scripts/bench --transactions`: SmallBank and TATP ([`bench::transactions`]).
+
+use std::error::Error;
+use std::process::ExitCode;
+
+use bench::transactions::{Run, Spec, System, Workload, measure};
+use clap::{Parser, ValueEnum};
+use paxos_demo::bench::progress::Progress;
+use paxos_demo::bench::table::{grouped, table};
+use paxos_demo::cli::EXIT_FAILED;
+use paxos_demo::report::{Pairs, median};
+use paxos_demo::stop::Stop;
+
+/// Optimistic transactions whose reads the leader's kernel answers, or its process: interleaved runs, each checked to be serializable.
+#[derive(Debug, Parser)]
+#[command(name = "scripts/bench --transactions")]
+struct Args {
+    /// Size of the group.
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u8).range(3..=7))]
+    members: u8,
+    /// Transactions at a time.
+    #[arg(long, value_delimiter = ',', default_value = "1,16", value_parser = clap::value_parser!(u16).range(1..=256))]
+    clients: Vec<u16>,
+    /// Which transactions.
+    #[arg(long, value_enum, value_delimiter = ',', default_value = "smallbank,tatp")]
+    workloads: Vec<Workload>,
+    /// Customers or subscribers.
+    #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u64).range(1..=100_000))]
+    owners: u64,
+    /// Transactions of a run. All are kept until its end, to be checked.
+    #[arg(long, default_value_t = 20_000, value_parser = clap::value_parser!(u64).range(1..=10_000_000))]
+    transactions: u64,
+    /// Runs of each setting.
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..=1000))]
+    repeat: u16,
+}
+
+fn main() -> ExitCode {
+    match compare(&Args::parse()) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("error: {error}");
+            ExitCode::from(EXIT_FAILED)
+        }
+    }
+}
+
+fn compare(args: &Args) -> Result<(), Box<dyn Error>> {
+    electrode::fabric::available()?;
+    let stop = Stop::on_signals()?;
+    let mut systems = System::value_variants().to_vec();
+    let with_clients = |workload: &Workload| {
+        args.clients.iter().map(|clients| (*workload, usize::from(*clients))).collect::<Vec<_>>()
+    };
+    let settings: Vec<_> = args.workloads.iter().flat_map(with_clients).collect();
+    let mut progress = Progress::new(systems.len() * settings.len() * usize::from(args.repeat));
+    let mut runs = Vec::new();
+    for repeat in 0..usize::from(args.repeat) {
+        for &(workload, clients) in &settings {
+            for &system in &systems {
+                progress.begin(&format!("{}, {}, clients: {clients}", name(workload), name(system)));
+                let (members, each) = (args.members.into(), args.transactions.div_ceil(clients as u64));
+                let spec = Spec {
+                    system,
+                    workload,
+                    members,
+                    clients,
+                    owners: args.owners,
+                    each,
+                    checks: true,
+                    repeat,
+                };
+                let run = measure(&spec, &stop)?;
+                progress.end(&format!("{} transactions/s", grouped(run.per_second)));
+                if let Some(problem) = run.problem {
+                    return Err(format!("not serializable: {problem}").into());
+                }
+                runs.push(run);
+            }
+        }
+        // Nobody is always first on a machine that has just rested.
+        systems.rotate_left(1);
+    }
+    progress.finish();
+    let header = ["", "clients", "kernel, a second", "aborts", "reads by it", "by process", "by udp"];
+    let rows = settings.iter().map(|&(workload, clients)| row(&runs, workload, clients).into());
+    println!("{}", table(header, 1, rows.collect()));
+    println!(
+        "Medians of {} interleaved runs, quartiles in brackets; aborts and reads are of a transaction.",
+        args.repeat
+    );
+    println!("All {} transactions were serializable.", runs.iter().map(|run| run.transactions).sum::<u64>());
+    Ok(())
+}
+
+fn name(value: impl ValueEnum) -> String {
+    value.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
+}
+
+fn row(runs: &[Run], workload: Workload, clients: usize) -> [String; 7] {
+    let of = |system| {
+        runs.iter().filter(move |Run { spec, .. }| {
+            (spec.system, spec.workload, spec.clients) == (system, workload, clients)
+        })
+    };
+    let middle =
+        |value: fn(&Run) -> f64| median(&of(System::Kernel).map(value).collect::<Vec<_>>()).unwrap_or(0.0);
+    let by = |system| {
+        let pairs = Pairs::of(of(System::Kernel), of(system));
+        let [low, high] = pairs.quartiles(|run| run.per_second).unwrap_or_default();
+        format!("x{:.2} ({low:.2}-{high:.2})", pairs.median(|run| run.per_second).unwrap_or_default())
+    };
+    [
+        name(workload),
+        clients.to_string(),
+        grouped(middle(|run| run.per_second)),
+        format!("{:.3}", middle(|run| run.aborts as f64 / run.transactions as f64)),
+        format!("{:.2}", middle(|run| run.by_kernel as f64 / run.transactions as f64)),
+        by(System::Process),
+        by(System::Udp),
+    ]
+}
