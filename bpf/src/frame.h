@@ -156,7 +156,7 @@ static __always_inline int elec_parse(void *ctx, bool xdp, __u32 bytes, struct e
 	if (h->magic != ELEC_MAGIC || h->version != ELEC_VERSION ||
 	    h->flags & ~(ELEC_FLAG_KEY_1 | (h->kind == ELEC_KIND_PREPARE ? ELEC_FLAG_ACK_LATER : 0)) ||
 	    h->payload_bytes != udp_bytes - ELEC_L4_BYTES || h->kind < ELEC_KIND_PREPARE ||
-	    h->kind > ELEC_KIND_MESSAGE)
+	    h->kind > ELEC_KIND_TAIL)
 		return ELEC_PASS_MALFORMED;
 	if (h->kind == ELEC_KIND_PREPARE &&
 	    (h->first == 0 || h->last < h->first || h->last >> ELEC_OP_BITS || h->commit >> ELEC_OP_BITS))

@@ -6,6 +6,7 @@
 #include "answer.h"
 #include "fast_ack.h"
 #include "quorum.h"
+#include "tail.h"
 
 enum elec_go { ELEC_GO_PASS, ELEC_GO_DROP, ELEC_GO_REPLY };
 
@@ -44,14 +45,14 @@ static __always_inline int elec_judge(void *ctx, bool xdp, struct elec_frame *f)
 	struct elec_hdr *h = &f->l4.hdr;
 	struct elec_control *c = elec_control_get();
 	const struct elec_config *cfg = elec_config_get();
-	bool vote = h->kind == ELEC_KIND_PREPARE_OK;
+	bool vote = h->kind == ELEC_KIND_PREPARE_OK, asks = h->kind == ELEC_KIND_ASK_TAIL;
 	__u32 from = h->sender;
 	__u64 gate;
 	int refused;
 
 	if (!c || !elec_is_own_mac(f, c))
 		return ELEC_PASS_HARDWARE_ADDRESS;
-	if (h->kind == ELEC_KIND_MESSAGE)
+	if (h->kind == ELEC_KIND_MESSAGE || h->kind == ELEC_KIND_TAIL)
 		return elec_judge_message(ctx, xdp, f, c);
 	if (vote ? !elec_params.offload_quorum : !elec_params.offload_fast_ack)
 		return ELEC_PASS_OFFLOAD_OFF;
@@ -68,7 +69,8 @@ static __always_inline int elec_judge(void *ctx, bool xdp, struct elec_frame *f)
 		return ELEC_DROP_VIEW_OLD;
 	if (h->view > cfg->view)
 		return ELEC_PASS_VIEW_NEW;
-	if (from >= elec_params.members || from >= ELEC_MEMBERS_MAX || (!vote && from != cfg->leader) ||
+	if (from >= elec_params.members || from >= ELEC_MEMBERS_MAX ||
+	    (asks ? from == elec_params.self : !vote && from != cfg->leader) ||
 	    !elec_from_member(f, &cfg->members[elec_between(0, from, ELEC_MEMBERS_MAX - 1)]))
 		return ELEC_DROP_SOURCE;
 	/* Only the life that we know of: a leader that came back without its state would count old acks. */
@@ -88,6 +90,8 @@ static __always_inline int elec_judge(void *ctx, bool xdp, struct elec_frame *f)
 
 	if (vote)
 		return elec_vote(f, c, gate);
+	if (asks)
+		return elec_tell_tail(ctx, xdp, f, c, gate);
 	elec_note_leader(c, gate, h);
 	if (h->kind == ELEC_KIND_COMMIT)
 		return ELEC_DROP_COMMIT;
@@ -114,6 +118,7 @@ static __always_inline enum elec_go elec_ingress(void *ctx, bool xdp)
 	case ELEC_TX_ACK:
 	case ELEC_TX_ACK_REPEATED:
 	case ELEC_TX_ANSWER:
+	case ELEC_TX_TAIL:
 		return ELEC_GO_REPLY;
 	case ELEC_DROP_CHECKSUM:
 	case ELEC_DROP_VIEW_OLD:

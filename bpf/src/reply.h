@@ -1,7 +1,7 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
 /*
- * Turning a packet round: a Prepare as its PrepareOk (F9), a question as its answer (L14), with checksums right on every
- * kind of device.
+ * Turning a packet round: a Prepare as its PrepareOk (F9), a question as its answer (L14, L16), with checksums right on
+ * every kind of device.
  */
 #ifndef ELEC_REPLY_H
 #define ELEC_REPLY_H
@@ -48,7 +48,7 @@ static __always_inline void elec_turn_round(struct elec_frame *f, __u32 payload_
 	f->l4.hdr.commit = 0;
 }
 
-/* The ack's headers, made in place of the Prepare's. An ack is a function of this packet and log (A2). */
+/* The ack's headers, made in place of the Prepare's; likewise a Tail's. An ack is a function of this packet and log (A2). */
 static __always_inline void elec_ack_headers(struct elec_frame *f)
 {
 	struct elec_hdr *h = &f->l4.hdr;
@@ -56,7 +56,7 @@ static __always_inline void elec_ack_headers(struct elec_frame *f)
 	h->targets = 1u << (h->sender & 31);
 	elec_turn_round(f, 0);
 	/* view, first, last, round_tag, leader_epoch, group, config_hash and the key echo the Prepare. */
-	h->kind = ELEC_KIND_PREPARE_OK;
+	h->kind = h->kind == ELEC_KIND_ASK_TAIL ? ELEC_KIND_TAIL : ELEC_KIND_PREPARE_OK;
 	h->flags &= ELEC_FLAG_KEY_1;
 	h->auth_tag = elec_ack_tag(f);
 }

@@ -59,6 +59,10 @@ pub enum Kind {
     Commit = 3,
     /// The application's own payload; the fast path never touches it.
     Message = 4,
+    /// Follower to any member: "where does your log end in this view?" (L16).
+    AskTail = 5,
+    /// The answer.
+    Tail = 6,
 }
 
 impl Kind {
@@ -69,6 +73,8 @@ impl Kind {
             2 => Self::PrepareOk,
             3 => Self::Commit,
             4 => Self::Message,
+            5 => Self::AskTail,
+            6 => Self::Tail,
             _ => return None,
         })
     }
@@ -223,4 +229,6 @@ verdicts! {
     TxAnswer = "tx_answer",
     /// L14: the answer could not be built; the client asks again.
     DropAnswerFailed = "drop_answer_failed",
+    /// L16: a member was told where the log ends.
+    TxTail = "tx_tail",
 }

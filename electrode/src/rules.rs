@@ -31,7 +31,7 @@ pub fn admit_config(header: &Header, group: u32, config_hash: u64) -> Result<(),
 pub fn admit_gate(kind: Kind, state: GateState) -> Result<(), Verdict> {
     match (kind, state) {
         (Kind::Message, _)
-        | (Kind::Prepare | Kind::Commit, GateState::Follow)
+        | (Kind::Prepare | Kind::Commit | Kind::AskTail | Kind::Tail, GateState::Follow)
         | (Kind::PrepareOk, GateState::Lead) => Ok(()),
         _ => Err(Verdict::PassFrozen),
     }
@@ -78,6 +78,17 @@ pub fn admit_voter(
         return Err(Verdict::DropVoteStranger);
     }
     Ok(sender)
+}
+
+/// L16: where logs end is asked and told by other members, as acks are given.
+pub fn admit_peer(
+    me: ReplicaId,
+    members: &[SocketAddr],
+    expected: impl FnOnce(ReplicaId) -> u32,
+    header: &Header,
+    from: SocketAddr,
+) -> Result<ReplicaId, Verdict> {
+    admit_voter(me, members, expected, header, from).map_err(|_| Verdict::DropSource)
 }
 
 /// Whether an ack of a member's life `theirs` counts where `expected` is awaited.

@@ -12,7 +12,7 @@ pub struct Traffic {
     pub acks: u64,
     /// Commits.
     pub commits: u64,
-    /// The application's, between members.
+    /// The application's, between members; and where logs end, asked or told.
     pub messages: u64,
     /// ... to or from anybody else.
     pub outside: u64,
@@ -30,7 +30,7 @@ impl Traffic {
             Kind::Prepare => &mut self.prepares,
             Kind::PrepareOk => &mut self.acks,
             Kind::Commit => &mut self.commits,
-            Kind::Message => &mut self.messages,
+            Kind::Message | Kind::AskTail | Kind::Tail => &mut self.messages,
         } += n;
     }
 }

@@ -6,6 +6,8 @@
 //! | PrepareOk | `last` is acknowledged; `first` is echoed and means nothing | 0 | the leader that it answers | none |
 //! | Commit | 0, 0 | highest committed op known | whom it is for | none |
 //! | Message | 0, 0; of a piece: where it begins, how long the whole is | 0 | whom it is for; 0: no member | the application's |
+//! | AskTail | `first` is the life of who asks | 0 | whom it is for | none |
+//! | Tail | `first` is echoed, as `round_tag` is; the log ends in `last` | 0 | who asked | none |
 //!
 //! In a Commit and in a Message of a member, `round_tag` counts what the sender has sent of these: an old one is
 //! told from news by it (U9).
@@ -120,6 +122,17 @@ impl Origin {
         }
     }
 
+    /// The question where logs end in `view` (L16). Life and `number` come back, so no answer fits another question.
+    pub fn ask_tail(&self, view: View, number: u64, targets: ReplicaSet) -> Header {
+        Header {
+            view: view.0.into(),
+            first: u64::from(self.incarnation).into(),
+            round_tag: number.into(),
+            targets: targets.mask().into(),
+            ..self.header(Kind::AskTail)
+        }
+    }
+
     /// A Message with `payload_bytes` of the application's payload.
     pub fn message(&self, view: View, targets: ReplicaSet, payload_bytes: u16) -> Header {
         Header {
@@ -143,6 +156,11 @@ pub fn prepare_ok(prepare: &Header, me: ReplicaId, incarnation: u32, last: OpNum
     let me = Origin { group, config_hash, sender: Some(me), incarnation };
     let ack = me.prepare_ok(&Batch { last, ..prepare.batch() }, prepare.sender());
     Header { flags: prepare.flags & abi::FLAG_KEY_1, ..ack }
+}
+
+/// The answer of `me` to `question`: its log ends in `last` (L16). It is made as an ack is.
+pub fn tail(question: &Header, me: ReplicaId, incarnation: u32, last: OpNumber) -> Header {
+    Header { kind: Kind::Tail as u8, ..prepare_ok(question, me, incarnation, last) }
 }
 
 impl Header {
@@ -227,7 +245,7 @@ pub enum WireError {
         /// What is there.
         actual: usize,
     },
-    /// A PrepareOk or Commit carries nothing.
+    /// Only Prepares and Messages carry anything.
     #[error("a {0:?} has no payload")]
     UnexpectedPayload(Kind),
     /// A Prepare without ops, or backwards.

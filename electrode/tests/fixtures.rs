@@ -191,7 +191,7 @@ fn every_ingress_verdict_has_a_packet() {
         let _ = frame;
     }
     let ingress = Verdict::ALL.iter().take_while(|verdict| **verdict != Carrier);
-    for verdict in ingress.chain([&PassHardwareAddress, &TxAnswer]) {
+    for verdict in ingress.chain([&PassHardwareAddress, &TxAnswer, &TxTail]) {
         if interleavings.contains(verdict) {
             continue;
         }

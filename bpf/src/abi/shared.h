@@ -193,6 +193,7 @@ enum elec_verdict {
 	ELEC_PASS_HARDWARE_ADDRESS, /* for us, in a frame for another or for all: the stack's business */
 	ELEC_TX_ANSWER, /* L14: a client's question, answered */
 	ELEC_DROP_ANSWER_FAILED, /* L14: the answer could not be built; the client asks again */
+	ELEC_TX_TAIL, /* L16: a member was told where the log ends */
 	ELEC_VERDICTS
 };
 

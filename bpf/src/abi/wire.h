@@ -32,6 +32,10 @@ enum elec_kind {
 	ELEC_KIND_COMMIT = 3,
 	/* anything else: the application's own payload, never touched by the fast path */
 	ELEC_KIND_MESSAGE = 4,
+	/* follower -> any member: "where does your log end in this view?" (L16) */
+	ELEC_KIND_ASK_TAIL = 5,
+	/* the answer, in `last`; `first` and `round_tag` are the question's */
+	ELEC_KIND_TAIL = 6,
 };
 
 struct elec_hdr {

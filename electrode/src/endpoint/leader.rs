@@ -123,6 +123,11 @@ impl Leader {
         self.rounds.push_back(InFlight { round, votes: ReplicaSet::EMPTY });
     }
 
+    /// Last op broadcast in this opening.
+    pub fn sent(&self) -> OpNumber {
+        self.sent
+    }
+
     /// An ack that passed L2's checks in user space.
     pub fn on_ack(&mut self, peer: ReplicaId, header: &Header) {
         self.ack_arrived = true;

@@ -23,6 +23,7 @@ mod refusals;
 mod send;
 #[cfg(feature = "simulation")]
 mod simulated;
+mod tails;
 mod wait;
 
 use std::net::SocketAddr;
@@ -104,6 +105,17 @@ pub enum Event<'a> {
         last: OpNumber,
         /// Tag of the round.
         tag: u64,
+    },
+    /// Follower: a member answers [`Endpoint::ask_tails`]. It may do so more than once.
+    Tail {
+        /// View of both.
+        view: View,
+        /// Who answers.
+        sender: ReplicaId,
+        /// Of the question.
+        number: u64,
+        /// Where its log ended, at a moment after the question had left.
+        last: OpNumber,
     },
     /// A protocol packet of a higher view than ours (F3).
     NewerView {

@@ -155,7 +155,7 @@ impl Endpoint {
         match kind {
             Kind::PrepareOk => self.leader.on_ack(ReplicaId(header.sender), header),
             Kind::Prepare => self.on_prepare(header, payload, f, held_over)?,
-            Kind::Commit | Kind::Message => {}
+            Kind::Commit | Kind::Message | Kind::AskTail | Kind::Tail => {}
         }
         Ok(())
     }
@@ -225,6 +225,9 @@ impl Endpoint {
                 f(Event::NewerView { view: header.view(), sender });
             }
             return Err(verdict);
+        }
+        if matches!(kind, Kind::AskTail | Kind::Tail) {
+            return self.on_tail(kind, header, from, f);
         }
         rules::admit_gate(kind, self.state)?;
         let members = &self.config.members;

@@ -212,7 +212,7 @@ impl Endpoint {
 
     /// A datagram that names those whom it is for, and a send for each of them. They share one, and so its tag:
     /// what the carrier takes names others, for the program makes a copy for each that it names.
-    fn queue_each(&mut self, header: Header, payload: &[u8], targets: ReplicaSet) -> Range<usize> {
+    pub(super) fn queue_each(&mut self, header: Header, payload: &[u8], targets: ReplicaSet) -> Range<usize> {
         let (narrow, bytes) = self.paths.too_long_for(payload, targets);
         if !narrow.is_empty() {
             self.queue_pieces(&header, payload, bytes, narrow);

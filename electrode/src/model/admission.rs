@@ -23,9 +23,9 @@ impl Run {
             return Err(Verdict::PassHardwareAddress);
         }
         let offloaded = match header.kind() {
-            Some(Kind::Prepare | Kind::Commit) => params.offload_fast_ack,
+            Some(Kind::Prepare | Kind::Commit | Kind::AskTail) => params.offload_fast_ack,
             Some(Kind::PrepareOk) => params.offload_quorum,
-            Some(Kind::Message) | None => return self.start_message(datagram, kernel),
+            Some(Kind::Message | Kind::Tail) | None => return self.start_message(datagram, kernel),
         };
         if !offloaded {
             return Err(Verdict::PassOffloadOff);
@@ -63,7 +63,8 @@ impl Run {
     /// Where a packet goes of which everything is believed.
     pub(super) fn admitted(&mut self) -> Next {
         match self.kind() {
-            Kind::Message => Err(Verdict::PassMessage),
+            Kind::Message | Kind::Tail => Err(Verdict::PassMessage),
+            Kind::AskTail => Ok(At::LoadTail),
             Kind::PrepareOk => {
                 rules::admit_leader_epoch(self.gate.epoch, self.header().leader_epoch())?;
                 Ok(At::Vote(vote::At::LoadVote))
@@ -99,6 +100,14 @@ impl Run {
         } else if self.header().sender().is_none() {
             return Err(Verdict::DropSource);
         }
+        self.verify(kernel)
+    }
+
+    pub(super) fn admit_peer(&mut self, kernel: &Kernel) -> Next {
+        let expected =
+            |id: ReplicaId| u32::try_from(kernel.control.incarnation[id.index()]).unwrap_or_default();
+        let (me, members) = (kernel.params.me, &kernel.config.members);
+        rules::admit_peer(me, members, expected, self.header(), self.datagram().from)?;
         self.verify(kernel)
     }
 

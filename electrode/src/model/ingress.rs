@@ -5,7 +5,7 @@
 //! 1. framing: [`frame::parse`](super::frame::parse) (`PassForeign`, `PassFraming`)
 //! 2. header: [`wire::parse`] (`PassMalformed`)
 //! 3. group and configuration hash (`PassConfig`); sent to our hardware address (`PassHardwareAddress`)
-//! 4. a Message is the application's (`PassMessage`); with keys, if it is in a member's name, step 11 comes first. A client's may be a
+//! 4. a Message or a Tail is the process's (`PassMessage`); with keys, if it is in a member's name, step 11 comes first. A client's may be a
 //!    question with an answer ([`super::answer`]; `TxAnswer`)
 //! 5. offload of this kind (`PassOffloadOff`)
 //! 6. gate word, loaded before anything else that is shared (F0; `PassFrozen`)
@@ -18,7 +18,8 @@
 //!     `DropTag`)
 //! 12. if it says something new, the leader was heard (U9); its commit number merged (F10; a Commit ends with `DropCommit`)
 //!
-//! Steps 1 to 5 and 9 to 11 are in [`super::admission`]; then comes [`super::append`] or [`super::vote`].
+//! Steps 1 to 5 and 9 to 11 are in [`super::admission`]; then comes [`super::append`] or [`super::vote`]. An AskTail has no
+//! step 12: the gate is loaded again, and its tail told (L16; `TxTail`).
 
 use std::sync::Arc;
 
@@ -52,8 +53,10 @@ pub(super) enum At {
     ReadView,
     AdmitLeader,
     AdmitVoter,
+    AdmitPeer,
     /// With keys only.
     CheckTag,
+    LoadTail,
     LoadHeard,
     SwapHeard {
         expected: u64,
@@ -174,10 +177,19 @@ impl Run {
             }
             At::ReadView => {
                 rules::admit_view(View(kernel.config.view), self.header().view())?;
-                Ok(if self.kind() == Kind::PrepareOk { At::AdmitVoter } else { At::AdmitLeader })
+                Ok(match self.kind() {
+                    Kind::PrepareOk => At::AdmitVoter,
+                    Kind::AskTail => At::AdmitPeer,
+                    _ => At::AdmitLeader,
+                })
             }
             At::AdmitLeader => self.admit_leader(kernel),
             At::AdmitVoter => self.admit_voter(kernel),
+            At::AdmitPeer => self.admit_peer(kernel),
+            At::LoadTail => {
+                let first = std::mem::replace(&mut self.gate, kernel.gate());
+                Err(if rules::still_open(first, self.gate) { Verdict::TxTail } else { Verdict::PassRaced })
+            }
             At::CheckTag => {
                 self.check_tag(kernel)?;
                 self.admitted()
@@ -275,10 +287,12 @@ impl Run {
 
     fn finish(&self, kernel: &mut Kernel, verdict: Verdict) -> Outcome {
         let (verdict, action) = match verdict {
-            Verdict::TxAck | Verdict::TxAckRepeated if kernel.ack_fails => {
+            Verdict::TxAck | Verdict::TxAckRepeated | Verdict::TxTail if kernel.ack_fails => {
                 (Verdict::DropAckFailed, Action::Drop)
             }
-            Verdict::TxAck | Verdict::TxAckRepeated => (verdict, Action::Reply(self.ack(kernel, verdict))),
+            Verdict::TxAck | Verdict::TxAckRepeated | Verdict::TxTail => {
+                (verdict, Action::Reply(self.ack(kernel, verdict)))
+            }
             Verdict::TxAnswer => (verdict, Action::Reply(self.told(kernel))),
             _ if verdict.name().starts_with("pass_") => (verdict, Action::Pass),
             _ => (verdict, Action::Drop),
@@ -294,7 +308,10 @@ impl Run {
         let plants = &kernel.plants;
         let broken = plants.shared_scratch || plants.stale_scratch && verdict == Verdict::TxAckRepeated;
         let last = if broken { OpNumber(kernel.scratch) } else { self.header().last() };
-        let mut ack = wire::prepare_ok(self.header(), params.me, params.incarnation, last);
+        let mut ack = match verdict {
+            Verdict::TxTail => wire::tail(self.header(), params.me, params.incarnation, self.gate.op),
+            _ => wire::prepare_ok(self.header(), params.me, params.incarnation, last),
+        };
         if let Some(key) = &self.key {
             key.seal(&mut ack, &[]);
         }

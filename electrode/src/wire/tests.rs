@@ -66,7 +66,7 @@ fn each_defect_is_named() {
     assert_eq!(parse(&[0; 79]), Err(WireError::TooShort { bytes: 79 }));
     assert_eq!(edited(|h| h.magic = 1.into(), b""), Err(WireError::Magic(1)));
     assert_eq!(edited(|h| h.version = 2, b""), Err(WireError::Version(2)));
-    assert_eq!(edited(|h| h.kind = 5, b""), Err(WireError::Kind(5)));
+    assert_eq!(edited(|h| h.kind = 7, b""), Err(WireError::Kind(7)));
     assert_eq!(edited(|h| h.kind = 0, b""), Err(WireError::Kind(0)));
     assert_eq!(edited(|h| h.flags = 4, b""), Err(WireError::Flags(4)));
     assert_eq!(edited(|h| (h.kind, h.flags) = (3, 1), b""), Err(WireError::Flags(1)));

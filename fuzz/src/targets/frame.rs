@@ -110,6 +110,8 @@ fn seeds() -> Vec<Vec<u8>> {
         seeds.push([&[flags | WRAP], &question[..]].concat());
         seeds.push([vec![flags], wrap(flags, &question)].concat());
     }
+    let leader = Origin { sender: Some(ReplicaId(0)), incarnation: 20, ..client };
+    seeds.push([&[WRAP], leader.ask_tail(View(3), 1, ReplicaSet::all(3)).as_bytes()].concat());
     for (datagram, leads) in super::wire::seeds().into_iter().zip([0, LEAD, 0, 0]) {
         for flags in [0, IPV6, LOG_ONLY, FROZEN] {
             let flags = flags | leads;
@@ -185,7 +187,7 @@ fn check_answer(before: &Kernel, frame: &[u8], reply: &[u8]) {
     assert_eq!(before.gate().state, GateState::Lead);
 }
 
-/// F9: what is acknowledged is held, and the ack says exactly that.
+/// F9, L16: what is acknowledged or told is held, and the ack says exactly that.
 fn check_reply(before: &Kernel, after: &Kernel, frame: &[u8], reply: &[u8]) {
     let prepare = frame::parse(frame, before.params.own).expect("an answered frame is ours");
     let (header, _) = wire::parse(prepare.payload(frame)).expect("and well-formed");
@@ -193,8 +195,12 @@ fn check_reply(before: &Kernel, after: &Kernel, frame: &[u8], reply: &[u8]) {
     assert_eq!(datagram.from, before.params.own);
     assert!(datagram.checksum_is_right(reply));
     let (ack, payload) = wire::parse(datagram.payload(reply)).expect("the ack is well-formed");
-    assert_eq!((ack.kind(), payload.len()), (Some(Kind::PrepareOk), 0));
-    assert_eq!((ack.batch(), ack.last()), (header.batch(), header.last()));
+    let (kind, last) = match header.kind() {
+        Some(Kind::AskTail) => (Kind::Tail, before.gate().op),
+        _ => (Kind::PrepareOk, header.last()),
+    };
+    assert_eq!((ack.kind(), payload.len()), (Some(kind), 0));
+    assert_eq!(ack.batch(), wire::Batch { last, ..header.batch() });
     assert!(ack.last() <= after.gate().op, "A1: acked implies logged");
     assert_eq!(before.gate().state, GateState::Follow, "F2: nothing is acked through another gate");
 }

@@ -171,7 +171,8 @@ pub fn run_replica(args: &ReplicaArgs) -> Result<(), ServeError> {
     let keys = (config.key_file.clone().map(KeySource::on_hangup).transpose())
         .map_err(|source| ServeError::Io { what: "signal handler", source })?;
     // All clients of this process share it, and so follow members that move.
-    let group = Group::new(&config).beside(args.id.into());
+    let reads_at = config.follower_reads.then_some(args.id.into());
+    let group = Group::new(&config).beside(args.id.into()).reading_at(reads_at);
     let clients = group.clone();
     // Also where this member asks for none: others may do so already.
     let keys = keys.map(|keys| keys.with_clients(group.clone()));

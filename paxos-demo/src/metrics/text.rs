@@ -139,7 +139,8 @@ impl Collector for Page {
         out.answers(answers)?;
         let Counters { view_changes, steps_down, recoveries, catch_ups, .. } = replica.counters;
         let Counters { resends, repairs, snapshots_refused, ops_applied, .. } = replica.counters;
-        let Counters { requests_cached, requests_in_flight, reads_by_lease, .. } = replica.counters;
+        let Counters { requests_cached, requests_in_flight, reads_by_lease, reads_by_tails, .. } =
+            replica.counters;
         out.counters(
             "events",
             "What happened to this replica",
@@ -156,6 +157,7 @@ impl Collector for Page {
                 ("request_repeated", requests_in_flight),
                 ("answer_repeated", requests_cached),
                 ("read_by_lease", reads_by_lease),
+                ("read_by_tails", reads_by_tails),
             ],
         )?;
         let stages = [

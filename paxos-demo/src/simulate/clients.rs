@@ -165,8 +165,9 @@ impl World {
             command.encode(&mut client.command).expect("a short key");
         }
         let command = std::mem::take(&mut client.command);
+        let reads_at = self.weather.follower_reads.then(|| self.rng.usize(0..self.weather.members));
         let Clients { group, all, .. } = &mut self.clients;
-        all[index].session.begin(group, &command, now);
+        all[index].session.begin(&group.clone().reading_at(reads_at), &command, now);
         all[index].command = command;
         self.client_send(index);
     }

@@ -274,6 +274,8 @@ pub(super) fn describe(bytes: &[u8]) -> String {
         ),
         Some(Kind::PrepareOk) => format!("PrepareOk {} epoch {}", header.last(), header.leader_epoch()),
         Some(Kind::Commit) => format!("Commit {}", header.commit()),
+        Some(Kind::AskTail) => format!("AskTail #{}", header.round_tag),
+        Some(Kind::Tail) => format!("Tail #{}: {}", header.round_tag, header.last()),
         _ => super::wire::describe_message(body),
     };
     format!(".{from}->.{to} r{} life {life} view {}: {what}", header.sender, header.view())

@@ -138,6 +138,7 @@ impl World {
         let mut replica = ReplicaConfig::new(ReplicaId(node as u8), self.weather.voters(), incarnation, hash);
         replica.observers = self.listed_by(node) - self.weather.voters();
         replica.kernel_answers = true;
+        replica.follower_reads = self.weather.follower_reads;
         replica.payload_bytes_max = self.config.payload_bytes_max as usize;
         replica.jumbo_bytes_max = self.weather.slot_bytes(node, incarnation);
         replica.batching = if self.weather.batch_one { Batching::One } else { Batching::Auto };

@@ -53,6 +53,7 @@ struct Rare {
     grows: bool,
     fast_clocks: Option<u32>,
     jumbo: bool,
+    follower_reads: bool,
 }
 
 impl Rare {
@@ -83,6 +84,7 @@ impl Rare {
             grows: rng.u8(0..3) > 0,
             fast_clocks: (rng.u8(0..4) == 0).then_some(rng.u32(..)),
             jumbo: rng.u8(0..6) == 0,
+            follower_reads: rng.u8(0..4) == 0,
         }
     }
 }
@@ -156,6 +158,8 @@ pub(super) struct Weather {
     pub fast_clocks: Option<u32>,
     /// Replicas ask for jumbo frames, in most of their lives.
     pub jumbo: bool,
+    /// Followers answer reads, and each read goes to any member.
+    pub follower_reads: bool,
     /// How long a killed replica stays away at most.
     pub away_ns_max: u64,
     /// A process is interrupted at an effect.
@@ -236,6 +240,7 @@ impl Weather {
             wrong_clock: rare.wrong_clock,
             fast_clocks: rare.fast_clocks,
             jumbo: rare.jumbo,
+            follower_reads: rare.follower_reads,
             away_ns_max: [5 * MS, 60 * MS, 300 * MS][rng.usize(0..3)],
             interrupt: pick(rng, &[0, 400, 100, 30]),
             interrupt_ns_max: [100 * US, 2 * MS, 20 * MS][rng.usize(0..3)],

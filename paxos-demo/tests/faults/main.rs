@@ -80,7 +80,15 @@ fn spec(replicas: usize, backend: BackendChoice) -> Spec {
 }
 
 fn record(site: &Site, clients: usize, pause: Duration, seed: u64) -> Recorder {
-    Recorder::start(site.cluster.client_socket().unwrap(), &site.cluster.group(), clients, pause, seed)
+    let readers = if site.cluster.config().follower_reads { site.replicas() } else { 0 };
+    Recorder::start(
+        site.cluster.client_socket().unwrap(),
+        &site.cluster.group(),
+        readers,
+        clients,
+        pause,
+        seed,
+    )
 }
 
 /// The end of every run: no faults, all replicas equal, every answered write there, the history in order.
@@ -149,6 +157,10 @@ fn leaders_die(backend: BackendChoice) {
 
 fn everything_happens(backend: BackendChoice) {
     run(spec(5, backend), EVERYTHING, |_| {});
+}
+
+fn everybody_reads(backend: BackendChoice) {
+    run(Spec { follower_reads: true, ..spec(5, backend) }, EVERYTHING, |_| {});
 }
 
 /// Three to five vote. A change may meet any fault between any two of its steps, and is given up half-way.
@@ -266,6 +278,7 @@ macro_rules! on_both_backends {
 on_both_backends! {
     leaders_die: leaders_die_over_udp, leaders_die_over_ebpf;
     everything_happens: everything_happens_over_udp, everything_happens_over_ebpf;
+    everybody_reads: everybody_reads_over_udp, everybody_reads_over_ebpf;
     voters_change: voters_change_over_udp, voters_change_over_ebpf;
     logs_are_full: logs_are_full_over_udp, logs_are_full_over_ebpf;
     all_die_at_once: all_die_at_once_over_udp, all_die_at_once_over_ebpf;

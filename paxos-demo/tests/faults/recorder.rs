@@ -59,6 +59,8 @@ struct Client {
     task: Option<Task>,
     called: u64,
     group: usize,
+    /// Whom its reads ask first, if not the leader.
+    reads_at: Option<usize>,
 }
 
 /// The running clients.
@@ -70,14 +72,24 @@ pub struct Recorder {
 
 impl Recorder {
     /// Starts `clients` clients that rest for `pause` between two requests. Half of them lose patience early:
-    /// they make the requests whose fate stays open.
-    pub fn start(socket: UdpSocket, group: &Group, clients: usize, pause: Duration, seed: u64) -> Self {
+    /// they make the requests whose fate stays open. Each reads at one of the first `readers` members, if there are any.
+    pub fn start(
+        socket: UdpSocket,
+        group: &Group,
+        readers: usize,
+        clients: usize,
+        pause: Duration,
+        seed: u64,
+    ) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let answered = Arc::new(AtomicU64::new(0));
         let (stopped, count) = (Arc::clone(&stop), Arc::clone(&answered));
         let groups = [group.clone(), group.clone().with_timeout(group.retry() * 5)];
         let thread = std::thread::Builder::new().name("recorder".into()).spawn(move || {
             let mut run = Run::new(socket, groups, clients, pause, seed);
+            for (i, client) in run.clients.iter_mut().enumerate() {
+                client.reads_at = i.checked_rem(readers);
+            }
             run.run(&stopped, &count);
             run.history
         });
@@ -117,8 +129,13 @@ impl Run {
         socket.set_nonblocking(true).unwrap();
         let now = Instant::now();
         let members = groups[0].members().len();
-        let client =
-            |i: usize| Client { session: Session::new(i % members), task: None, called: 0, group: i % 2 };
+        let client = |i: usize| Client {
+            session: Session::new(i % members),
+            task: None,
+            called: 0,
+            group: i % 2,
+            reads_at: None,
+        };
         let clients: Vec<_> = (0..clients).map(client).collect();
         Self {
             by_id: clients.iter().enumerate().map(|(i, c)| (c.session.id(), i)).collect(),
@@ -211,7 +228,8 @@ impl Run {
         self.clients[i].called = self.time();
         let client = &mut self.clients[i];
         client.task = Some(task);
-        client.session.begin(&self.groups[client.group], &command, Instant::now());
+        let group = self.groups[client.group].clone().reading_at(client.reads_at);
+        client.session.begin(&group, &command, Instant::now());
         self.send(i);
     }
 

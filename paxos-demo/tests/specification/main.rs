@@ -16,6 +16,7 @@
 //! - *StartViewChange* goes out with DoViewChange and says nothing that it does not.
 //! - *Time* does not exist: any replica may suspect its leader, or crash, at any moment. So nothing is said about
 //!   progress. Read leases need it, and are a world of their own ([`lease`]).
+//! - *Reads* change nothing. Those of followers are a world of their own, too ([`tails`]).
 //! - *Who votes* never changes, but in a world of its own ([`voters`]).
 //! - *One opening a view*: a leader does not freeze and reopen within its view.
 
@@ -30,6 +31,7 @@ mod process;
 mod properties;
 mod specification;
 mod state;
+mod tails;
 mod voters;
 
 use std::num::NonZeroUsize;

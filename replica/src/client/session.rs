@@ -17,6 +17,7 @@
 mod addresses;
 mod answers;
 mod copies;
+mod cutting;
 mod error;
 mod group;
 mod transfer;
@@ -43,8 +44,6 @@ pub fn random_id() -> u64 {
     std::hash::RandomState::new().build_hasher().finish().max(1)
 }
 
-/// Requests that stay short after a long one got no answer; then it is tried again.
-const SHORT_FOR: u32 = 1000;
 /// Longest command that goes whole to a member that is near.
 const NEAR_BYTES_MAX: usize = 16 * 1024;
 
@@ -83,6 +82,8 @@ pub struct Session<C = ()> {
     request: u64,
     busy: bool,
     target: usize,
+    /// The target of before, while a read is at [another member](Group::reading_at) that has not sent it on.
+    left: Option<usize>,
     /// The member that is reached without a network.
     near: Option<usize>,
     /// Whom the request under way went to last.
@@ -144,6 +145,7 @@ impl<C> Session<C> {
             request: 0,
             busy: false,
             target,
+            left: None,
             near: None,
             packet: Vec::new(),
             stride: 1,
@@ -201,7 +203,7 @@ impl<C> Session<C> {
 
     /// Turns to another member, which somebody else found to lead.
     pub fn set_target(&mut self, target: usize) {
-        self.target = target;
+        (self.target, self.left) = (target, None);
     }
 
     /// What is to be sent: one datagram, or a window of parts.
@@ -272,6 +274,10 @@ impl<C> Session<C> {
         assert!(group.check(command).is_ok(), "the command was checked");
         self.request = match verb {
             Verb::Read => {
+                self.left = group
+                    .reads_at()
+                    .filter(|member| *member != self.target)
+                    .map(|member| std::mem::replace(&mut self.target, member));
                 self.reads += 1;
                 READ | self.local | self.reads
             }
@@ -381,35 +387,6 @@ impl<C> Session<C> {
         self.send(group, now)
     }
 
-    fn send_in_parts(&mut self, upload: Upload) {
-        self.stride = upload.stride();
-        self.upload = Some(upload);
-    }
-
-    /// Nothing gets there. A network that does not hold a long datagram may drop it without a word, so the request goes on in
-    /// short ones, and so do those that follow for a while.
-    fn send_short(&mut self, group: &Group) {
-        if self.cut(group.payload_bytes(true)) {
-            self.short_for = SHORT_FOR;
-        }
-    }
-
-    /// The request goes on in payloads of so many bytes, if it had longer ones. Whether it had.
-    fn cut(&mut self, payload_bytes: usize) -> bool {
-        if self.stride <= HEADER_BYTES + payload_bytes {
-            return false;
-        }
-        let upload = match self.upload.take() {
-            Some(upload) => upload.in_payloads_of(payload_bytes),
-            None => match Packet::parse(&self.packet[HEADER_BYTES..]) {
-                Ok(Packet::Request(request)) => Upload::new(request.command, payload_bytes),
-                _ => return false,
-            },
-        };
-        self.send_in_parts(upload);
-        true
-    }
-
     /// Whether the request under way is a read.
     fn is_read(&self) -> bool {
         self.request & READ != 0
@@ -417,7 +394,7 @@ impl<C> Session<C> {
 
     /// What another member has of a command in parts is not known.
     fn turn_to(&mut self, target: usize) {
-        self.target = target;
+        self.set_target(target);
         if let Some(upload) = &mut self.upload {
             upload.begin_again();
         }
@@ -470,6 +447,7 @@ impl<C> Session<C> {
     /// The request under way is over.
     fn end(&mut self) {
         self.busy = false;
+        self.target = self.left.take().unwrap_or(self.target);
         (self.upload, self.pull) = (None, None);
     }
 

@@ -58,6 +58,13 @@ pub enum Action {
         /// Everything up to here is committed.
         commit: OpNumber,
     },
+    /// Ask members where their logs end (L16). `Replica::on_tail` takes their answers, and the own one.
+    AskTails {
+        /// Of the question.
+        number: u64,
+        /// Whom.
+        targets: ReplicaSet,
+    },
     /// Send a message to one member.
     Send {
         /// The member.

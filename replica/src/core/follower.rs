@@ -8,6 +8,7 @@ use super::compare::Likeness;
 use super::fetch::{Chunk, Progress, SnapshotFetch};
 use super::install::Refused;
 use super::suspicion::Silence;
+use super::tails::Tails;
 use super::{Action, GateRole, Intent, NEVER, News, Replica, ReplicaConfig, Role};
 use crate::core::log::LogEntry;
 use crate::core::plant::Plant;
@@ -35,6 +36,7 @@ pub(super) struct Follower {
     /// Every member holds this op: the log may forget what is applied of it.
     stable: OpNumber,
     pub(super) likeness: Likeness,
+    pub(super) tails: Box<Tails>,
 }
 
 impl Follower {
@@ -49,11 +51,12 @@ impl Follower {
             retry_ns: config.repair_retry_ns,
             stable: OpNumber(0),
             likeness: Likeness::default(),
+            tails: Box::default(),
         }
     }
 
-    pub(super) fn deadline(&self) -> u64 {
-        self.ask_at.min(self.silence.deadline())
+    pub(super) fn deadline(&self, config: &ReplicaConfig) -> u64 {
+        self.ask_at.min(self.silence.deadline()).min(self.tails.deadline(config.repair_retry_ns))
     }
 }
 
@@ -145,6 +148,7 @@ impl<M: StateMachine> Replica<M> {
             follower.retry_ns = (follower.retry_ns * 2).min(self.config.resend_max_ns);
             self.ask_for_missing();
         }
+        self.tails_tick();
         self.suspicion_tick();
     }
 

@@ -137,7 +137,7 @@ impl<M: StateMachine> Replica<M> {
     pub fn on_request(&mut self, now: u64, from: SocketAddr, request: ClientRequest<'_>) {
         self.advance(now);
         self.counters.requests += 1;
-        if self.read_locally(from, request) || self.hold(from, &request) {
+        if self.read_locally(from, request) || self.hold(from, &request) || self.follow_read(from, request) {
             return;
         }
         match &self.role {

@@ -17,6 +17,7 @@
 //! |---|---|---|
 //! | `leader`, `reads`, `resend` | requests become ops, reads get their proof, losses are repaired | 4.1 |
 //! | `lease`, `repeats` | reads without a round, and by the kernel | |
+//! | `tails` | reads at a follower | |
 //! | `parts` | commands and results that come in parts | |
 //! | `reach` | no batch longer than what reaches all members in one datagram | |
 //! | `capacity` | no write that makes the state larger than a member can hold | |
@@ -89,6 +90,7 @@ mod resend;
 mod settings;
 mod start;
 mod suspicion;
+mod tails;
 #[cfg(test)]
 pub(crate) mod tests;
 mod trail;
@@ -216,6 +218,7 @@ impl<M: StateMachine> Replica<M> {
         if self.outbox.is_empty() {
             self.prepare_waiting();
             self.go_on_leaving();
+            self.go_on_reading();
         }
         self.outbox.pop()
     }
@@ -232,7 +235,7 @@ impl<M: StateMachine> Replica<M> {
             Role::Freezing(_) => NEVER,
             Role::Forming(silence) => silence.deadline(),
             Role::Leader(leader) => leader.deadline(),
-            Role::Follower(follower) => follower.deadline(),
+            Role::Follower(follower) => follower.deadline(&self.config),
             Role::ViewChange(change) => change.deadline(),
             Role::Recovering(recovery) => recovery.deadline(),
         };

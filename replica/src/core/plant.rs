@@ -78,6 +78,8 @@ plants! {
     P24, "M7", "a member that starts again looks for the others where its file has them";
     P25, "L15", "a leader writes its own clock on its batches";
     P26, "L12", "a lease is as long as the vows, though clocks differ in speed";
+    P27, "L16", "a follower reads by the tails of one member less than a quorum";
+    P28, "L16", "a read shares a question that left before it arrived";
     K1, "F4", "the kernel takes any tag for right";
     K2, "U9", "a member is believed to live because of a Hello, whenever that was said";
     S1, "C10", "in a story only: who waited for a view once counts as waiting for ever";
@@ -159,7 +161,7 @@ mod tests {
             let one = Plants::from(*plant);
             assert_eq!(Plant::ALL.iter().filter(|p| one.has(**p)).collect::<Vec<_>>(), [plant]);
         }
-        assert_eq!(Plant::ALL.len(), 47);
+        assert_eq!(Plant::ALL.len(), 49);
         assert!("A10".parse::<Plant>().is_err());
     }
 }

@@ -144,6 +144,12 @@ pub struct Counters {
     pub reads: u64,
     /// ... of these answered by the leader's lease, without a round.
     pub reads_by_lease: u64,
+    /// Reads that this replica answered as a follower, by a quorum's tails.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub reads_by_tails: u64,
+    /// Questions that this took.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub tail_questions: u64,
     /// Ops that do nothing but prove reads, or commit what was inherited.
     pub barriers: u64,
     /// ... told to try again.

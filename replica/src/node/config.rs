@@ -129,6 +129,8 @@ pub struct ClusterConfig {
     pub read_leases: bool,
     /// A leader's kernel answers reads that it has seen answered, while the lease lasts.
     pub kernel_reads: bool,
+    /// A follower answers reads itself, those of its own process too, once it has what a quorum has.
+    pub follower_reads: bool,
     /// Timeouts.
     pub timeouts: Timeouts,
     /// Slots of a replica's log, a power of two.
@@ -269,6 +271,7 @@ impl ClusterConfig {
             batching: Batching::default(),
             read_leases: true,
             kernel_reads: true,
+            follower_reads: false,
             timeouts: Timeouts::default(),
             log_slots: LOG_SLOTS_DEFAULT,
             payload_bytes_max: if ipv6 { PAYLOAD_BYTES_MAX_IPV6 } else { PAYLOAD_BYTES_MAX_DEFAULT },

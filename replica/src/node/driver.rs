@@ -433,7 +433,7 @@ impl<M: StateMachine> Driver<M> {
             storing: self.replica.is_storing(),
         };
         let follows_log = !self.replica.is_leading() && self.endpoint.logs_in_kernel();
-        let (timeout, patience) = if follows_log && load.comes_by_itself() {
+        let (timeout, patience) = if follows_log && load.comes_by_itself() && !self.replica.awaits_commit() {
             let turn =
                 until_turn(now, config.me.index(), config.everybody(), self.endpoint.local_addr().port());
             let ops = self.replica.ops_asked_for().unwrap_or(u64::MAX).min(self.log_slots / LOG_PART);

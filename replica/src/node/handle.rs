@@ -218,7 +218,7 @@ impl RawNode {
         let (publish, status) = watch::channel(first);
         let applied = Arc::new(AtomicU64::new(0));
         let [stop, hurry] = [(); 2].map(|()| Arc::new(AtomicBool::new(false)));
-        let members = Members::new(&group);
+        let members = Members::new(&group).reading_at(group.follower_reads.then_some(id.into()));
         driver.guide(members.clone());
         let calls = Calls::new(members, id.into());
         let reception =

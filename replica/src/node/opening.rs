@@ -259,6 +259,7 @@ impl Opened {
         config.payload_bytes_max = group.payload_bytes_max as usize;
         config.jumbo_bytes_max = group.prepare_bytes_max() as usize;
         config.kernel_answers = endpoint.answers().is_some();
+        config.follower_reads = group.follower_reads;
         config.recover_at_ns = endpoint.earlier_life_ends_ns();
         let (view, last_normal_view) = (persisted.view, persisted.last_normal_view);
         let memory = match group.durability {

@@ -37,6 +37,8 @@ const _: () = assert!(size_of::<Header>() == size_of::<c::elec_hdr>());
 const _: () = assert!(size_of::<c::elec_round>() == 64);
 const _: () = assert!(Verdict::ALL.len() == c::elec_verdict::ELEC_VERDICTS.0 as usize);
 const _: () = assert!(Kind::Message as u32 == c::elec_kind::ELEC_KIND_MESSAGE.0);
+const _: () = assert!(Kind::AskTail as u32 == c::elec_kind::ELEC_KIND_ASK_TAIL.0);
+const _: () = assert!(Kind::Tail as u32 == c::elec_kind::ELEC_KIND_TAIL.0);
 const _: () = assert!(GateState::Follow as u32 == c::elec_state::ELEC_STATE_FOLLOW.0);
 const _: () = assert!(GateState::Lead as u32 == c::elec_state::ELEC_STATE_LEAD.0);
 const _: () = assert!(size_of::<c::elec_counters>() == Verdict::ALL.len() * 8);
@@ -91,6 +93,7 @@ same_verdicts! {
     PassHardwareAddress = ELEC_PASS_HARDWARE_ADDRESS,
     TxAnswer = ELEC_TX_ANSWER,
     DropAnswerFailed = ELEC_DROP_ANSWER_FAILED,
+    TxTail = ELEC_TX_TAIL,
 }
 
 /// Words of an answer's place: question, then answer.

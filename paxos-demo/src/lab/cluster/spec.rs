@@ -34,6 +34,8 @@ pub struct Spec {
     pub read_leases: bool,
     /// A leader's kernel answers reads again.
     pub kernel_reads: bool,
+    /// Followers answer reads.
+    pub follower_reads: bool,
     /// The group's timeouts.
     pub timeouts: Timeouts,
     /// Slots of a replica's log.
@@ -72,6 +74,7 @@ impl Spec {
             batching: Batching::default(),
             read_leases: true,
             kernel_reads: true,
+            follower_reads: false,
             timeouts: Timeouts::default(),
             log_slots: LOG_SLOTS_DEFAULT,
             mtu: MTU_DEFAULT,

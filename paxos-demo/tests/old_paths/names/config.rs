@@ -78,6 +78,7 @@ pub fn names() {
         log_level: Default::default(),
         read_leases: true,
         kernel_reads: true,
+        follower_reads: false,
         group,
         replicas,
         durability,

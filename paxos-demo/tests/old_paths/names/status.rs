@@ -64,6 +64,8 @@ pub fn names() {
              ops_applied: u64,
              ignored: u64| Counters {
         reads_by_lease: 0,
+        reads_by_tails: 0,
+        tail_questions: 0,
         requests,
         requests_accepted,
         requests_cached,

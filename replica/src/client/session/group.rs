@@ -33,6 +33,8 @@ pub struct Group {
     timeout: Duration,
     from: Option<SocketAddr>,
     voters: usize,
+    /// Whom reads ask first, whoever leads.
+    reads_at: Option<usize>,
     /// What all clones ask with.
     key: Arc<RwLock<Option<Key>>>,
 }
@@ -68,6 +70,7 @@ impl Group {
             timeout: config.timeouts.request_timeout(),
             from: None,
             voters: config.voters(),
+            reads_at: None,
             key: Arc::default(),
         }
     }
@@ -100,6 +103,17 @@ impl Group {
     pub fn beside(mut self, member: usize) -> Self {
         self.from = self.members().get(member).copied();
         self
+    }
+
+    /// The same group for clients whose reads go to `member` first, whoever leads. It answers them if it has
+    /// [`follower_reads`](ClusterConfig::follower_reads).
+    #[must_use]
+    pub fn reading_at(self, member: Option<usize>) -> Self {
+        Self { reads_at: member, ..self }
+    }
+
+    pub(super) fn reads_at(&self) -> Option<usize> {
+        self.reads_at
     }
 
     /// The address from which a client asks, whatever its port, if that matters.

@@ -1,3 +1,4 @@
+use super::cutting::SHORT_FOR;
 use super::*;
 use crate::node::config::ClusterConfig;
 use crate::wire::message::{ClientReply, ReplyStatus};
@@ -464,5 +465,19 @@ fn parts_of_which_only_the_last_arrives_become_short() {
         assert!(matches!(session.on_packet(&group, &Packet::Have(have), now), Step::Wait(_)));
         now = session.resend_at();
         assert_eq!(session.on_time(&group, now), Step::Send, "never tried");
+    }
+}
+
+#[test]
+fn a_read_elsewhere_does_not_make_the_leader_forgotten() {
+    let (group, now) = (group().reading_at(Some(2)), Instant::now());
+    let mut session = Session::<()>::new(0);
+    for (status, leader) in [(ReplyStatus::Ok, 0), (ReplyStatus::NotLeader, 1)] {
+        session.begin_as(&group, Verb::Read, b"query", now);
+        assert_eq!(session.target(), 2);
+        for status in [status, ReplyStatus::Ok] {
+            session.on_reply(&group, &answer(&session, session.request(), status, leader), now);
+        }
+        assert_eq!(session.target(), usize::from(leader));
     }
 }

@@ -21,6 +21,7 @@ mod repeated;
 mod replayed;
 mod resend;
 mod suspicion;
+mod tails;
 mod view_change;
 mod votes;
 

@@ -26,6 +26,7 @@ struct Raw {
     batching: Option<Batching>,
     read_leases: Option<bool>,
     kernel_reads: Option<bool>,
+    follower_reads: Option<bool>,
     log_slots: Option<Spanned<u32>>,
     payload_bytes_max: Option<Spanned<u32>>,
     mtu: Option<Spanned<u32>>,
@@ -175,6 +176,7 @@ fn validate(text: &str, raw: Raw, look_up: &mut LookUp<'_>) -> Result<ClusterCon
         batching: raw.batching.unwrap_or_default(),
         read_leases: raw.read_leases.unwrap_or(true),
         kernel_reads: raw.kernel_reads.unwrap_or(true),
+        follower_reads: raw.follower_reads.unwrap_or(false),
         timeouts,
         log_slots,
         payload_bytes_max,
@@ -420,6 +422,7 @@ pub(super) fn write(config: &ClusterConfig) -> String {
     // Only where it says something: earlier releases refuse a key that they do not know.
     let read_leases = if config.read_leases { "" } else { "read_leases = false\n" };
     let kernel_reads = if config.kernel_reads { "" } else { "kernel_reads = false\n" };
+    let follower_reads = if config.follower_reads { "follower_reads = true\n" } else { "" };
     let mtu = if config.mtu == MTU_DEFAULT { String::new() } else { format!("mtu = {}\n", config.mtu) };
     let protected = if config.protected { "protected = true\n" } else { "" };
     let log_level =
@@ -433,7 +436,7 @@ pub(super) fn write(config: &ClusterConfig) -> String {
          log_slots = {} # power of two\n\
          payload_bytes_max = {}\n\
          quorum_window = {} # power of two\n\
-         {mtu}{read_leases}{kernel_reads}{key_file}{protected}{log_level}\
+         {mtu}{read_leases}{kernel_reads}{follower_reads}{key_file}{protected}{log_level}\
          \n\
          [offloads]\n\
          broadcast = {broadcast}\n\

@@ -123,6 +123,7 @@ fn what_is_written_is_read() {
     let mut config = ClusterConfig::parse(GOOD).unwrap();
     assert!(!config.protected);
     (config.protected, config.read_leases, config.kernel_reads) = (true, false, false);
+    config.follower_reads = true;
     config.log_level = LogLevel::Warn;
     assert_eq!(ClusterConfig::parse(&config.to_toml()).unwrap(), config);
 }

@@ -77,6 +77,10 @@ impl<M: StateMachine> Driver<M> {
                     self.endpoint.resend(&round, targets, &payload)?;
                 }
                 Action::CommitNotice { commit } => self.endpoint.send_commit(commit, self.peers)?,
+                Action::AskTails { number, targets } => {
+                    let own = self.endpoint.ask_tails(number, targets)?;
+                    self.replica.on_tail(self.replica.config().me, self.replica.view(), number, own);
+                }
                 Action::Send { to, message } => self.send_to(to, &codec::encode(&message))?,
                 Action::Reply { to, bytes } if to.port() == 0 => self.inbox.take_answer(to, &bytes),
                 Action::Reply { to, bytes } => self.endpoint.send_message(to, &bytes)?,

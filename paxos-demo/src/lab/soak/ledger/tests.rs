@@ -187,9 +187,9 @@ fn one_loss_excuses_one_packet() {
 /// What the equations name one by one: messages, and what becomes of a carrier.
 const BY_NAME: [&str; 6] =
     ["pass_message", "carrier", "carrier_malformed", "clone_sent", "clone_failed", "clone_unresolved"];
-/// Of which no equation speaks: another's packets and clients' questions, whose number nobody knows, and a bell that is rung beside the
-/// verdict on the packet.
-const UNSPOKEN: [&str; 4] = ["pass_foreign", "rang", "tx_answer", "drop_answer_failed"];
+/// Of which no equation speaks: another's packets and clients' questions, whose number nobody knows, a bell that is rung beside the
+/// verdict on the packet, and tails, for which nobody asks in a soak.
+const UNSPOKEN: [&str; 5] = ["pass_foreign", "rang", "tx_answer", "drop_answer_failed", "tx_tail"];
 
 #[test]
 fn every_verdict_has_one_place_in_the_books() {

@@ -1,0 +1,24 @@
+/* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
+/*
+ * Follower: a member that wants to read is told where the log ends (rule L16). The gate is open in state Follow, view
+ * and source have been checked, `gate` is the word that was loaded first (F0).
+ */
+#ifndef ELEC_TAIL_H
+#define ELEC_TAIL_H
+
+#include "reply.h"
+#include "words.h"
+
+static __always_inline int elec_tell_tail(void *ctx, bool xdp, struct elec_frame *f, struct elec_control *c,
+					  __u64 gate)
+{
+	/* F0: the view that was compared may be that of a later opening. */
+	__u64 again = elec_load(&c->gate);
+
+	if (elec_state_of(again ^ gate) || elec_epoch_of(again ^ gate))
+		return ELEC_PASS_RACED;
+	f->l4.hdr.last = elec_op_of(again);
+	return elec_reply(ctx, xdp, f) ? ELEC_DROP_ACK_FAILED : ELEC_TX_TAIL;
+}
+
+#endif

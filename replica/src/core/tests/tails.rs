@@ -1,0 +1,138 @@
+//! Followers answer reads by the tails of a quorum.
+
+use super::*;
+
+const OK: ReplyStatus = ReplyStatus::Ok;
+const ELSEWHERE: ReplyStatus = ReplyStatus::NotLeader;
+
+/// A follower of replica 0 that answers reads; there is one member more than those that vote.
+fn reader(me: u8, voters: usize) -> Replica {
+    let config = ReplicaConfig { follower_reads: true, observers: 1, ..config(me, voters) };
+    let mut replica = Replica::new(0, config).unwrap();
+    (0..=voters as u8).filter(|peer| *peer != me).for_each(|peer| introduce(&mut replica, 0, peer));
+    drain(&mut replica);
+    replica
+}
+
+/// Number and targets of the questions among some actions.
+fn questions(actions: &[Action]) -> Vec<(u64, u32)> {
+    let question = |action: &Action| match action {
+        Action::AskTails { number, targets } => Some((*number, targets.mask())),
+        _ => None,
+    };
+    actions.iter().filter_map(question).collect()
+}
+
+fn read(replica: &mut Replica, now: u64, client: u64) -> Vec<Action> {
+    ask(replica, now, client, READ | 1, &get());
+    drain(replica)
+}
+
+/// Members say where their logs end.
+fn tell(replica: &mut Replica, number: u64, tails: &[(u8, u64)]) -> Vec<Action> {
+    tails.iter().for_each(|(member, last)| replica.on_tail(id(*member), View(0), number, op(*last)));
+    drain(replica)
+}
+
+fn log(replica: &mut Replica, number: u64, command: &[u8]) {
+    replica.on_logged(0, View(0), op(number), op(number), op(0), &payload(&[(7, number, command)]));
+}
+
+fn statuses(actions: &[Action]) -> Vec<(u16, ReplyStatus)> {
+    replies(actions).into_iter().map(|(to, status, _)| (to, status)).collect()
+}
+
+#[test]
+fn a_read_waits_for_the_longest_log_of_a_quorum() {
+    let mut replica = reader(3, 5);
+    assert_eq!(questions(&read(&mut replica, 0, 8)), [(1, 0b10010)], "the next two, and not the leader");
+    assert_eq!(tell(&mut replica, 1, &[(3, 0), (4, 0), (4, 0), (5, 0)]), [], "twice is once; 5 has no vote");
+    assert_eq!(tell(&mut replica, 1, &[(1, 1)]), []);
+    assert!(replica.awaits_commit());
+    log(&mut replica, 1, &set("v"));
+    assert_eq!(drain(&mut replica), [], "it may never be committed");
+    replica.on_commit(View(0), op(1));
+    assert_eq!(replies(&drain(&mut replica)), [(8, OK, b"\x02v".to_vec())]);
+    assert!(!replica.awaits_commit());
+}
+
+#[test]
+fn reads_share_the_next_question_and_no_earlier_one() {
+    let mut replica = reader(1, 3);
+    assert_eq!(questions(&read(&mut replica, 0, 8)), [(1, 0b100)]);
+    assert_eq!([9, 10].map(|client| read(&mut replica, 0, client)), [[], []]);
+    let actions = tell(&mut replica, 1, &[(1, 0), (2, 0)]);
+    assert_eq!((statuses(&actions), questions(&actions)), (vec![(8, OK)], vec![(2, 0b100)]));
+    assert_eq!(tell(&mut replica, 1, &[(1, 0), (2, 0)]), []);
+    replica.on_tail(id(2), View(3), 2, op(0));
+    assert_eq!(tell(&mut replica, 2, &[(1, 0)]), [], "a log of another view says nothing");
+    assert_eq!(statuses(&tell(&mut replica, 2, &[(2, 0)])), [(9, OK), (10, OK)]);
+}
+
+#[test]
+fn who_has_no_vote_asks_a_whole_quorum() {
+    let mut replica = reader(3, 3);
+    assert_eq!(questions(&read(&mut replica, 0, 8)), [(1, 0b110)]);
+    assert_eq!(tell(&mut replica, 1, &[(3, 0), (1, 0)]), []);
+    assert_eq!(statuses(&tell(&mut replica, 1, &[(2, 0)])), [(8, OK)]);
+}
+
+#[test]
+fn others_are_asked_in_the_place_of_a_silent_one() {
+    let mut replica = reader(1, 3);
+    read(&mut replica, 0, 8);
+    tell(&mut replica, 1, &[(1, 0)]);
+    assert_eq!(replica.next_deadline(), Some(5 * MS));
+    replica.on_tick(5 * MS);
+    assert_eq!(questions(&drain(&mut replica)), [(1, 0b101)]);
+    assert_eq!(statuses(&tell(&mut replica, 1, &[(0, 0)])), [(8, OK)]);
+    assert_eq!(questions(&read(&mut replica, 6 * MS, 9)), [(2, 0b011)], "nobody waits for it again");
+    tell(&mut replica, 2, &[(1, 0), (0, 0)]);
+    assert_eq!(questions(&read(&mut replica, 1000 * MS, 10)), [(3, 0b100)], "it may be back");
+}
+
+#[test]
+fn who_is_behind_sends_reads_to_the_leader_for_a_while() {
+    let mut replica = reader(1, 3);
+    read(&mut replica, 0, 8);
+    tell(&mut replica, 1, &[(1, 0), (2, 50)]);
+    read(&mut replica, MS, 9);
+    read(&mut replica, MS, 10);
+    replica.on_tick(20 * MS);
+    assert_eq!(statuses(&drain(&mut replica)), [8, 9, 10].map(|client| (client, ELSEWHERE)));
+    assert_eq!(statuses(&read(&mut replica, 21 * MS, 11)), [(11, ELSEWHERE)]);
+    assert_eq!(questions(&read(&mut replica, 1000 * MS, 12)).len(), 1);
+}
+
+#[test]
+fn what_expires_or_is_long_or_writes_is_the_leaders() {
+    let mut replica = reader(1, 3);
+    let mut fleeting = Vec::new();
+    Command::Get { key: FLEETING }.encode(&mut fleeting).unwrap();
+    ask(&mut replica, 0, 8, READ | 1, &fleeting);
+    ask(&mut replica, 0, 9, 1, &set("v"));
+    assert_eq!(statuses(&drain(&mut replica)), [(8, ELSEWHERE), (9, ELSEWHERE)]);
+    replica.service.apply(op(0), 0, BatchEntry::whole(0, 0, &set(&"v".repeat(1000))));
+    read(&mut replica, 0, 10);
+    assert_eq!(statuses(&tell(&mut replica, 1, &[(1, 0), (2, 0)])), [(10, ELSEWHERE)]);
+}
+
+/// After two changes the voters that were asked may know nothing of what is committed.
+#[test]
+fn tails_of_earlier_voters_prove_nothing() {
+    let mut replica = reader(1, 3);
+    read(&mut replica, 0, 8);
+    tell(&mut replica, 1, &[(1, 0), (2, 1)]);
+    let batch = payload(&[(0, 0, &ReplicaSet::all(4).mask().to_le_bytes())]);
+    replica.on_logged(0, View(0), op(1), op(1), op(1), &batch);
+    assert_eq!(replica.electorate().size(), 4);
+    assert_eq!(statuses(&drain(&mut replica)), [(8, ELSEWHERE)]);
+}
+
+#[test]
+fn reads_end_with_the_view() {
+    let mut replica = reader(1, 3);
+    read(&mut replica, 0, 8);
+    from(&mut replica, 0, 2, left(2));
+    assert_eq!(replies(&tell(&mut replica, 1, &[(1, 0), (2, 0)])), []);
+}
