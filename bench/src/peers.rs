@@ -20,10 +20,11 @@ pub mod table;
 use std::path::PathBuf;
 
 use clap::ValueEnum;
+use electrode_replica::node::config::MTU_DEFAULT;
 use paxos_demo::bench::run::RunSpec;
 use paxos_demo::cli::{BackendChoice, HookChoice};
 use paxos_demo::config::{Batching, Durability, LOG_SLOTS_DEFAULT, OffloadChoice};
-use paxos_demo::report::{Batch, Host, Latency, Run, Setting};
+use paxos_demo::report::{Batch, Host, Latency, Run, Setting, jumbo};
 use serde::Serialize;
 
 use self::ratio::Ratio;
@@ -103,7 +104,7 @@ impl System {
                 durability: Durability::Memory,
                 authentication: false,
                 log_slots: LOG_SLOTS_DEFAULT,
-                mtu: None,
+                mtu: jumbo(shape.mtu),
                 keys: None,
             },
             offloads: OffloadChoice::ALL,
@@ -128,11 +129,20 @@ pub struct Shape {
     pub seconds: f64,
     /// Requests in a message of our leader.
     pub batch: Batch,
+    /// Of the network between the members.
+    pub mtu: u32,
 }
 
 impl Default for Shape {
     fn default() -> Self {
-        Self { replicas: 5, clients: 16, payload_bytes: 64, seconds: 2.0, batch: Batch(Batching::Auto) }
+        Self {
+            replicas: 5,
+            clients: 16,
+            payload_bytes: 64,
+            seconds: 2.0,
+            batch: Batch(Batching::Auto),
+            mtu: MTU_DEFAULT,
+        }
     }
 }
 

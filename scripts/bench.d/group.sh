@@ -1,4 +1,4 @@
-# Groups that `against` and `redis` measure, and what they make of the figures. Needs `work`, a directory, and `port`.
+# Groups that `against`, `followers` and `redis` measure, and what they make of the figures. Needs `work`, a directory, and `port`.
 # shellcheck shell=bash
 : "${work:?}" "${port:?}"
 

@@ -9,7 +9,7 @@ use paxos_demo::bench::progress::Progress;
 use paxos_demo::bench::run::{self, Measured};
 use paxos_demo::bench::table::one_line;
 use paxos_demo::cli::{EXIT_DONE, EXIT_FAILED};
-use paxos_demo::report::Batch;
+use paxos_demo::report::{Batch, jumbo};
 use paxos_demo::stop::Stop;
 
 /// Our group beside other systems: same namespaces, same closed-loop clients, interleaved runs.
@@ -42,6 +42,9 @@ struct Args {
     /// Size of the values.
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u16).range(0..=1024))]
     payload_bytes: u16,
+    /// Of the network between the members: above 1500 all but etcd send jumbo frames.
+    #[arg(long, value_name = "BYTES", default_value_t = 1500, value_parser = clap::value_parser!(u32).range(1500..=9000))]
+    mtu: u32,
     /// Write the report to this file.
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
@@ -72,6 +75,7 @@ fn compare(args: &Args) -> Result<u8, Error> {
         None => true,
     });
     notes.extend(systems.iter().filter_map(|system| peers::note(*system)).map(str::to_owned));
+    notes.extend(jumbo(args.mtu).map(|mtu| format!("The MTU between the members is {mtu}.")));
     notes.iter().for_each(|note| println!("{note}"));
 
     let mut progress = Progress::new(systems.len() * args.clients.len() * usize::from(args.repeat));
@@ -86,6 +90,7 @@ fn compare(args: &Args) -> Result<u8, Error> {
                 payload_bytes: args.payload_bytes.into(),
                 seconds: args.seconds,
                 batch: args.batch,
+                mtu: args.mtu,
             };
             for system in peers::turned(&systems, repeat) {
                 progress.begin(&format!("{}, clients: {clients}", system.as_str()));

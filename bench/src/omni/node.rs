@@ -91,7 +91,7 @@ pub fn run(args: &ReplicaArgs) -> Result<(), NodeError> {
     endpoint_config.config_hash = config.config_hash();
     endpoint_config.interface = args.interface.clone();
     endpoint_config.backend = backend;
-    endpoint_config.payload_bytes_max = Some(config.payload_bytes_max as usize);
+    endpoint_config.payload_bytes_max = Some(config.prepare_bytes_max() as usize);
     endpoint_config.busy_poll = Duration::from_micros(config.timeouts.busy_poll_us);
     let endpoint = Endpoint::open(endpoint_config)?;
 

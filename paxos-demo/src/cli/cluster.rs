@@ -24,6 +24,9 @@ pub struct ClusterArgs {
     /// Longest packet between replicas: above 1500, and up to 9000, Prepares are jumbo frames.
     #[arg(long, value_name = "BYTES", default_value_t = MTU_DEFAULT, value_parser = mtu)]
     pub mtu: u32,
+    /// Each replica answers the reads of its Redis clients itself; they stay linearizable.
+    #[arg(long)]
+    pub follower_reads: bool,
     /// Replica i serves Redis clients on this port plus i, on the loopback address.
     #[arg(long, value_name = "PORT", default_value_t = 7000)]
     pub resp_port: u16,
@@ -47,6 +50,7 @@ pub struct ClusterArgs {
     /// whose turn has not come.
     #[arg(long, requires = "data_dir", conflicts_with_all = [
         "replicas", "backend", "offloads", "hook", "durability", "batch", "mtu", "resp_port", "ready_file", "restart_after_ms",
+        "follower_reads",
         "authenticated", "user",
     ])]
     pub rolling_restart: bool,

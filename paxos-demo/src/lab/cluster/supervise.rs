@@ -35,6 +35,7 @@ pub fn run(args: ClusterArgs, stop: &Stop) -> Result<(), ClusterError> {
     let mut spec = Spec::of(args.replicas, &args.group).map_err(ClusterError::system("find this program"))?;
     spec.batching = args.batch.0;
     spec.mtu = args.mtu;
+    spec.follower_reads = args.follower_reads;
     spec.resp_port = Some(args.resp_port);
     spec.data_dir = args.data_dir;
     spec.authenticated = args.authenticated;

@@ -134,6 +134,7 @@ pub fn names() {
              user: Option<String>| ClusterArgs {
         rolling_restart: false,
         mtu: 1500,
+        follower_reads: false,
         replicas,
         group,
         batch,
