@@ -25,6 +25,7 @@
 
 mod catalog;
 pub mod certificate;
+mod closing;
 pub mod command;
 mod composed;
 pub mod connection;
@@ -61,6 +62,7 @@ use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::timeout;
 
+use self::closing::Closing;
 use self::connection::{Connection, Socket};
 use self::doors::{Doors, Guest};
 use self::local::{Client, Shared};
@@ -94,6 +96,7 @@ const KEEPALIVE: Duration = Duration::from_secs(300);
 #[derive(Debug)]
 pub struct Server {
     address: SocketAddr,
+    closing: Arc<Closing>,
     stop: Option<oneshot::Sender<()>>,
     thread: Option<JoinHandle<()>>,
 }
@@ -116,13 +119,15 @@ impl Server {
         let runtime =
             runtime.thread_name("script").thread_stack_size(lua::STACK_BYTES).enable_all().build()?;
         let (stop, stopped) = oneshot::channel();
+        let closing = Arc::<Closing>::default();
+        let shared = Arc::clone(&closing);
         let thread = std::thread::Builder::new().name("resp".into()).spawn(move || {
             runtime.block_on(async {
                 if let Some(hatch) = hatch.clone() {
                     tokio::spawn(hatch.hand_out(tokio::task::yield_now));
                 }
                 tokio::select! {
-                    result = accept(doors, address, (group, hatch), target) => {
+                    result = accept(doors, address, (group, hatch), target, shared) => {
                         if let Err(error) = result {
                             tracing::error!("Redis clients are not served any more: {error}");
                         }
@@ -133,7 +138,13 @@ impl Server {
             // Connections end with the runtime; nobody waits for a script.
             runtime.shutdown_background();
         })?;
-        Ok(Self { address, stop: Some(stop), thread: Some(thread) })
+        Ok(Self { address, closing, stop: Some(stop), thread: Some(thread) })
+    }
+
+    /// Begins no more requests: a connection ends once it has the answers to those before. Whether all of them have; to be asked until then.
+    pub fn close(&self) -> bool {
+        self.closing.begin();
+        self.closing.is_done()
     }
 
     /// Where it listens; port 0 if that is on no network.
@@ -156,6 +167,7 @@ async fn accept(
     address: SocketAddr,
     (group, hatch): (Group, Option<Hatch>),
     target: usize,
+    closing: Arc<Closing>,
 ) -> io::Result<()> {
     let passwords = std::mem::take(&mut doors.passwords);
     let limits = doors.limits;
@@ -167,6 +179,7 @@ async fn accept(
         budget: connection::budget(limits.input_bytes),
         argument_bytes_max: limits.argument_bytes,
         room: Room::default(),
+        closing,
         shared: Arc::new(Shared {
             clients: AtomicUsize::new(0),
             clients_max: connections_max,
@@ -260,6 +273,7 @@ struct Context {
     budget: Arc<Semaphore>,
     argument_bytes_max: usize,
     room: Room,
+    closing: Arc<Closing>,
     shared: Arc<Shared>,
 }
 
@@ -270,7 +284,7 @@ async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
     number: u64,
     _slot: OwnedSemaphorePermit,
 ) {
-    let Context { group, hatch, budget, argument_bytes_max, room, shared } = server;
+    let Context { group, hatch, budget, argument_bytes_max, room, closing, shared } = server;
     let remote = match Remote::open(group, shared.replica, room).await {
         Ok(remote) => match &hatch {
             Some(hatch) => remote.beside(shared.replica, hatch),
@@ -286,7 +300,7 @@ async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
     shared.served.fetch_add(1, Ordering::Relaxed);
     let client = Client::new(Arc::clone(&shared), number);
     // A client that goes away, whenever it does, is no error.
-    let connection = Connection::new(stream, client, Pipeline::new(remote), budget);
+    let connection = Connection::new(stream, client, Pipeline::new(remote), budget).with_closing(closing);
     let _ = connection.with_socket(socket).with_arguments_of(argument_bytes_max).serve().await;
     shared.clients.fetch_sub(1, Ordering::Relaxed);
 }

@@ -2,8 +2,8 @@
 
 mod common;
 
-use std::io::ErrorKind;
-use std::net::UdpSocket;
+use std::io::{BufRead, BufReader, ErrorKind, Write};
+use std::net::{TcpStream, UdpSocket};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -243,4 +243,45 @@ fn a_replica_with_the_same_address_in_another_network_is_left_alone() {
     let (code, said) = stop(&config, 0, &["--netns", own.to_str().unwrap()]);
     assert_eq!(code, Some(0), "{said}");
     assert!(cluster.has_ended(0));
+}
+
+/// Or a client that asks another replica again would have it done twice.
+#[test]
+fn what_a_redis_client_gets_no_answer_to_was_not_executed() {
+    let mut spec = loopback(3);
+    spec.resp_port = Some(common::free_ports(3));
+    let mut cluster = start(spec);
+    let mut client = cluster.client().unwrap();
+    for id in [1, 0, 2, 1] {
+        let address = cluster.resp_address(id).expect("asked for");
+        let keys: Vec<String> =
+            (0..8).map(|number| format!("{}-{number}", cluster.pid(id).unwrap())).collect();
+        let count = |key: &String| {
+            let (mut stream, mut line, mut answered) =
+                (BufReader::new(TcpStream::connect(address).unwrap()), String::new(), 0);
+            let incr = common::request(&[b"INCR", key.as_bytes()]);
+            while stream.get_mut().write_all(&incr).is_ok()
+                && stream.read_line(&mut line).is_ok_and(|bytes| bytes > 0)
+            {
+                answered += 1;
+                assert_eq!(std::mem::take(&mut line), format!(":{answered}\r\n"));
+            }
+            answered
+        };
+        let answered = std::thread::scope(|scope| {
+            let clients: Vec<_> = keys.iter().map(|key| scope.spawn(|| count(key))).collect();
+            keys.iter().for_each(|key| drop(wait_for("a count", || client.get(key.as_bytes()).unwrap())));
+            cluster.leave(id);
+            clients.into_iter().map(|client| client.join().unwrap()).collect::<Vec<u64>>()
+        });
+        for (key, answered) in keys.iter().zip(answered) {
+            assert_eq!(
+                client.get(key.as_bytes()).unwrap(),
+                Some(answered.to_string().into_bytes()),
+                "replica {id}"
+            );
+        }
+        cluster.restart(id).unwrap();
+        cluster.await_ready(PATIENCE, &Stop::default()).unwrap();
+    }
 }

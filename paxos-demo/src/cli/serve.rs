@@ -256,11 +256,13 @@ pub fn run_replica(args: &ReplicaArgs) -> Result<(), ServeError> {
     let is_open = doors.tcp.is_some() || doors.tls.is_some() || doors.unix.is_some();
     let look_for = Duration::from_micros(config.timeouts.busy_poll_us);
     let hatch = if is_open { Some(driver.open_hatch(look_for)?) } else { None };
-    let _resp = is_open
+    let resp = is_open
         .then(|| Server::open(doors, group, usize::from(args.id), hatch))
         .transpose()
         .map_err(|source| ServeError::Io { what: "starting the Redis front-end", source })?;
-    Ok(driver.run_shared(&leave.stop)?.depart(&leave.hurry)?)
+    let mut driver = driver.run_shared(&leave.stop)?;
+    driver.serve_until(|| resp.as_ref().is_none_or(Server::close), &leave.hurry)?;
+    Ok(driver.depart(&leave.hurry)?)
 }
 
 /// What the command line says of the endpoint.

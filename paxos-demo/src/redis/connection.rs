@@ -8,6 +8,7 @@ mod dialogue;
 mod requests;
 
 use super::catalog::Entry;
+use super::closing::Closing;
 use super::local::{Client, NO_AUTH};
 use super::pipeline::Pipeline;
 use super::transaction::Transaction;
@@ -61,6 +62,7 @@ pub struct Connection<S = TcpStream> {
     client: Client,
     pipeline: Pipeline,
     budget: Arc<Semaphore>,
+    closing: Arc<Closing>,
     input: BytesMut,
     /// How far it was looked over.
     progress: Progress,
@@ -120,6 +122,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             client,
             pipeline,
             budget,
+            closing: Arc::default(),
             input: BytesMut::new(),
             progress: Progress::default(),
             room: INPUT_BYTES,
@@ -145,13 +148,20 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         Self { socket, ..self }
     }
 
+    /// Has it end when its server closes.
+    pub(super) fn with_closing(self, closing: Arc<Closing>) -> Self {
+        Self { closing, ..self }
+    }
+
     /// Serves the client until one of both ends it.
     pub async fn serve(&mut self) -> io::Result<()> {
         loop {
-            if let Taken::Close = self.take_requests().await? {
+            let busy = self.closing.busy();
+            if !(busy.may_go_on() && matches!(self.take_requests().await?, Taken::All) && busy.may_go_on()) {
                 part(&mut self.stream).await;
                 return Ok(());
             }
+            drop(busy);
             if !self.make_room() {
                 let full = "ERR too many bytes are buffered by this server, try again later";
                 return self.give_up(if self.client.is_let_in() { full } else { NO_AUTH }).await;

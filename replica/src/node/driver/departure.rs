@@ -10,8 +10,25 @@ use crate::machine::StateMachine;
 const LOOK: Duration = Duration::from_millis(1);
 /// A client's next request may be on its way while the answer to the one before is: so long somebody is there to redirect it.
 const LINGER: Duration = Duration::from_millis(100);
+/// For the clients of this process to get their last answers.
+const LAST_ANSWERS: Duration = Duration::from_secs(1);
 
 impl<M: StateMachine> Driver<M> {
+    /// Goes on until the clients of this process `are_answered`: for a second at most, and not once `hurry` is set.
+    pub fn serve_until(
+        &mut self,
+        are_answered: impl Fn() -> bool,
+        hurry: &AtomicBool,
+    ) -> Result<(), DriverError> {
+        let until = Instant::now() + LAST_ANSWERS;
+        while !are_answered() && !hurry.load(Ordering::Relaxed) && Instant::now() < until {
+            if let Some((timeout, patience)) = self.step()? {
+                self.rest(timeout.min(LOOK), patience, hurry)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Leaves the group without being missed, or at once when `hurry` is set. What this replica holds outlives the machine then, if
     /// anything of it outlives the process.
     pub fn depart(&mut self, hurry: &AtomicBool) -> Result<(), DriverError> {
