@@ -6,7 +6,7 @@
 
 use super::fetch::SNAPSHOT_WINDOW_BYTES;
 use super::gifts::{Gift, Offer, Reader, SNAPSHOT_KEPT_NS};
-use super::pace::{Meanwhile, PAUSE_NS, Pace};
+use super::pace::{Meanwhile, PAUSE_NS};
 use super::{Action, Replica, Role};
 use crate::core::snapshot::SnapshotStream;
 use crate::machine::StateMachine;
@@ -75,15 +75,19 @@ impl<M: StateMachine> Replica<M> {
         let beyond_reach = if offset == 0 { self.last_out_of_reach(from) } else { OpNumber(0) };
         let oldest = self.log.first_op().max(beyond_reach.next());
         let is_useful = |gift: &Gift| gift.op.next() >= oldest && (op == gift.op || !gift.forgot(0));
+        let now = self.now;
         match self.gift(Reader::Member(from), is_useful) {
             Offer::None => {}
             Offer::Later(op) => self.have_wait(from, op),
             Offer::Gift(gift) => {
                 let total_bytes = gift.bytes.as_ref().map_or(0, SnapshotStream::total_bytes);
                 let offset = if op == gift.op { offset } else { 0 };
+                if std::mem::replace(&mut gift.read_at, offset) != offset {
+                    gift.moved_at = now;
+                }
                 gift.owed = offset..total_bytes.min(offset.saturating_add(SNAPSHOT_WINDOW_BYTES));
                 self.give();
-                let silent = |gift: &&Gift| gift.to == Reader::Member(from) && gift.is_silent(self.now);
+                let silent = |gift: &&Gift| gift.to == Reader::Member(from) && gift.is_silent(now);
                 if let Some(op) = self.donor.gifts.iter().find(silent).map(|gift| gift.op) {
                     self.have_wait(from, op);
                 }
@@ -123,6 +127,7 @@ impl<M: StateMachine> Replica<M> {
             while gift.owed.start < upto {
                 let offset = gift.owed.start;
                 let Some(bytes) = stream.portion(offset, chunk_bytes.min(upto - offset) as usize) else {
+                    gift.moved_at = now;
                     break;
                 };
                 gift.owed.start += bytes.len() as u64;
@@ -156,12 +161,16 @@ impl<M: StateMachine> Replica<M> {
             if !self.may_encode() {
                 return Offer::None;
             }
-            let electorate = self.electorate();
-            if matches!(to, Reader::Member(member) if electorate.has(member)) {
-                // The group may need it more than one without a vote, who begins again.
-                let may_wait =
-                    |gift: &Gift| matches!(gift.to, Reader::Member(other) if !electorate.has(other));
-                self.donor.gifts.retain(|gift| gift.is_written() || !may_wait(gift));
+            if let Reader::Member(member) = to {
+                // The group may need it more than one without a vote. Who yields begins again.
+                let electorate = self.electorate();
+                let yields = |gift: &Gift| match gift.to {
+                    Reader::Member(other) => {
+                        gift.is_stalled(now) || (electorate.has(member) && !electorate.has(other))
+                    }
+                    Reader::Client(_) => false,
+                };
+                self.donor.gifts.retain(|gift| gift.is_written() || !yields(gift));
             }
             // A copy of the state for one member and one client at a time: there is no more room for them.
             if self.donor.gifts.iter().any(|gift| gift.to.is_client() == to.is_client() && !gift.is_written())
@@ -172,18 +181,7 @@ impl<M: StateMachine> Replica<M> {
             snapshot.in_parts = true;
             self.outbox.push(Action::EncodeSnapshot(Box::new(snapshot)));
             at = self.donor.gifts.len();
-            let op = self.applied;
-            self.donor.gifts.push(Gift {
-                to,
-                op,
-                holds: op,
-                bytes: None,
-                owed: 0..0,
-                next_at: 0,
-                pace: Pace::default(),
-                used_at: now,
-                given_at: now,
-            });
+            self.donor.gifts.push(Gift::new(now, to, self.applied));
         }
         let gift = &mut self.donor.gifts[at];
         gift.used_at = now;
@@ -263,7 +261,7 @@ impl<M: StateMachine> Replica<M> {
     pub fn on_snapshot_stream(&mut self, now: u64, op: OpNumber, bytes: SnapshotStream) {
         self.advance(now);
         if let Some(gift) = self.donor.gifts.iter_mut().find(|gift| gift.op == op && gift.bytes.is_none()) {
-            gift.bytes = Some(bytes);
+            (gift.bytes, gift.moved_at) = (Some(bytes), now);
         }
     }
 

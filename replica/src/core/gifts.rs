@@ -13,6 +13,8 @@ use std::ops::Range;
 pub(super) const SNAPSHOT_KEPT_NS: u64 = 10_000_000_000;
 /// What a slow member takes to take over a MiB of state.
 const RESTORE_MIB_NS: u64 = 50_000_000;
+/// A member that reads no further for so long leaves its turn to one that waits.
+const STALLED_NS: u64 = 3_000_000_000;
 /// Who gets nothing for so long, because nothing is written, is told to wait.
 const SILENCE_NS: u64 = 50_000_000;
 
@@ -54,6 +56,10 @@ pub(super) struct Gift {
     pub(super) used_at: u64,
     /// When something of it was given last.
     pub(super) given_at: u64,
+    /// The offset that a member asked for last.
+    pub(super) read_at: u64,
+    /// When that changed last, or the member had to wait for the writer.
+    pub(super) moved_at: u64,
 }
 
 /// The snapshots that are being given away.
@@ -87,15 +93,37 @@ impl Donor {
         self.gifts.iter().filter(|gift| !gift.to.is_client()).map(|gift| gift.holds).min()
     }
 
-    /// A member fetches the log after `have`. Who had a snapshot needs the rest as well.
+    /// A member fetches the log after `have`. Who had a snapshot needs the rest as well; one that it left unread is not kept for that.
     pub(super) fn fetches(&mut self, now: u64, member: ReplicaId, have: OpNumber) {
-        if let Some(gift) = self.gifts.iter_mut().find(|gift| gift.to == Reader::Member(member)) {
+        let was_read = |gift: &&mut Gift| gift.to == Reader::Member(member) && gift.is_written();
+        if let Some(gift) = self.gifts.iter_mut().find(was_read) {
             (gift.holds, gift.used_at) = (gift.holds.max(have), now);
         }
     }
 }
 
 impl Gift {
+    pub(super) fn new(now: u64, to: Reader, op: OpNumber) -> Self {
+        Self {
+            to,
+            op,
+            holds: op,
+            bytes: None,
+            owed: 0..0,
+            next_at: 0,
+            pace: Pace::default(),
+            used_at: now,
+            given_at: now,
+            read_at: 0,
+            moved_at: now,
+        }
+    }
+
+    /// Whether its member is gone, cannot hear, or has no need of it any more.
+    pub(super) fn is_stalled(&self, now: u64) -> bool {
+        self.bytes.is_some() && now >= self.moved_at + STALLED_NS
+    }
+
     /// A member is silent while it takes a state over, and needs the log behind it then.
     pub(super) fn kept_until(&self) -> u64 {
         let is_taken_over = !self.to.is_client() && self.is_written() && self.holds == self.op;

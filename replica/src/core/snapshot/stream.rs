@@ -44,6 +44,14 @@ impl SnapshotStream {
         Self { total_bytes, begin: 0, end: total_bytes, parts, more: None }
     }
 
+    /// Of bytes that are written already, and come as if they were written while they are read.
+    pub fn as_read(bytes: &Bytes) -> Self {
+        let whole = Self::whole(bytes);
+        let (sender, more) = sync_channel(whole.parts.len());
+        whole.parts.into_iter().try_for_each(|part| sender.send(part)).expect("there is room for all");
+        Self { end: 0, parts: VecDeque::new(), more: Some(Mutex::new(more)), ..whole }
+    }
+
     /// Length of the whole.
     pub fn total_bytes(&self) -> u64 {
         self.total_bytes

@@ -287,3 +287,49 @@ fn a_client_gets_a_copy_in_portions_of_its_question() {
     let later = GetCopy { oldest: op(2), ..question };
     assert_eq!(copied(&mut replica, later), (1, 0, Vec::new()));
 }
+
+/// A leader whose member 1 has begun to read a snapshot that is far from written.
+fn giving() -> (Replica, std::sync::mpsc::SyncSender<Bytes>) {
+    let mut replica = leading(3);
+    ask(&mut replica, 0, 1, 1, &set("v"));
+    drain(&mut replica);
+    replica.on_quorum(0, op(1));
+    from(&mut replica, 0, 1, PeerMessage::GetSnapshot { op: op(0), offset: 0 });
+    let (parts, stream) = SnapshotStream::new(1 << 20);
+    parts.send(vec![7; 64 << 10].into()).unwrap();
+    replica.on_snapshot_stream(0, op(1), stream);
+    (replica, parts)
+}
+
+/// The second in which member 2 gets its turn while member 1 says this once a second.
+fn turn_beside(says: impl Fn(u64) -> Option<PeerMessage>) -> Option<u64> {
+    let (mut replica, _parts) = giving();
+    (1..30).find(|second| {
+        let now = second * 1000 * MS;
+        if let Some(message) = says(*second) {
+            from(&mut replica, now, 1, message);
+        }
+        let actions = from(&mut replica, now, 2, PeerMessage::GetSnapshot { op: op(0), offset: 0 });
+        actions.iter().any(|action| matches!(action, Action::EncodeSnapshot(_)))
+    })
+}
+
+#[test]
+fn who_does_not_get_on_with_a_snapshot_holds_nobody_up() {
+    let reads = |offset| Some(PeerMessage::GetSnapshot { op: op(1), offset });
+    let repairs = PeerMessage::NeedPrepares { view: View(0), have: op(1), upto: op(2) };
+    assert_eq!(turn_beside(|_| None), Some(3), "it is gone");
+    assert_eq!(turn_beside(|_| reads(0)), Some(3), "it is heard, and hears nothing");
+    assert_eq!(turn_beside(|_| Some(repairs.clone())), Some(3), "it has caught up by the log");
+    assert_eq!(turn_beside(reads), None, "it is slow");
+    assert_eq!(turn_beside(|_| reads(60 << 10)), None, "it waits for what is not written yet");
+}
+
+/// It holds a copy of the state, and the thread that writes it.
+#[test]
+fn a_snapshot_that_was_left_unread_is_not_kept_by_repairs() {
+    let (mut replica, _parts) = giving();
+    from(&mut replica, 9000 * MS, 1, PeerMessage::NeedPrepares { view: View(0), have: op(1), upto: op(2) });
+    replica.on_tick(10_000 * MS);
+    assert_eq!(replica.donor.keeps_after(), None);
+}
