@@ -39,3 +39,12 @@ pub mod visits;
 pub use comparison::{Comparison, Effort};
 pub use group::{Group, GroupConfig};
 pub use site::{Site, skipped};
+
+/// How a program ends that has this exit code, or this error, which is said.
+pub fn exit(ended: Result<u8, Box<dyn std::error::Error>>) -> std::process::ExitCode {
+    let failed = |error| {
+        eprintln!("error: {error}");
+        paxos_demo::cli::EXIT_FAILED
+    };
+    ended.unwrap_or_else(failed).into()
+}

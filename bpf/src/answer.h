@@ -1,6 +1,6 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
 /*
- * Leader: a client's question is answered from a table that user space keeps right (rule L14), in the question's own
+ * Leader: a client's question, or a row of them, is answered from a table that user space keeps right (rule L14), in its own
  * packet. Whatever is not in it, or comes from somebody whom user space does not know yet, goes on as it came.
  */
 #ifndef ELEC_ANSWER_H
@@ -51,22 +51,27 @@ static __always_inline bool elec_is_known(struct elec_frame *f, __u64 now)
 
 /*
  * What follows are functions of their own, with loops, as in auth.h: together the verifier would look at the end of one
- * loop for each end of the loop before it. They work on the scratch, where the question lies.
+ * loop for each end of the loop before it. They work on the scratch. A question begins at word `at` of what was asked,
+ * and is `words` long with what stands before it.
  */
 
-/* Whether this place holds the answer to the question, `words` long with what stands before it. */
-__noinline int elec_is_answer(__u32 place, __u32 words, __u64 hash)
+static __always_inline struct elec_scratch *elec_scratch_get(void)
 {
-	struct elec_scratch *scratch;
-	struct elec_answer *a;
 	__u32 zero = 0;
+
+	return bpf_map_lookup_elem(&elec_scratch, &zero);
+}
+
+/* Whether this place holds the answer to the question. */
+__noinline int elec_is_answer(__u32 place, __u32 at, __u32 words, __u64 hash)
+{
+	struct elec_answer *a = bpf_map_lookup_elem(&elec_answers, &place);
+	struct elec_scratch *scratch = elec_scratch_get();
 	__u64 *s;
 
-	scratch = bpf_map_lookup_elem(&elec_scratch, &zero);
-	a = bpf_map_lookup_elem(&elec_answers, &place);
 	if (!scratch || !a)
 		return 0;
-	s = (__u64 *)scratch->payload;
+	s = scratch->asked + elec_between(0, at, ELEC_ROW_WORDS);
 	if (!*(volatile __u32 *)&a->bytes || *(volatile __u64 *)&a->hash != hash ||
 	    *(volatile __u64 *)&a->words[0] != (s[0] & ELEC_ASK_ABOUT))
 		return 0;
@@ -79,45 +84,48 @@ __noinline int elec_is_answer(__u32 place, __u32 words, __u64 hash)
 	return 1;
 }
 
-/* Puts the answer, which begins with this word of its place, where the question was. Returns its length. */
-__noinline int elec_copy_answer(__u32 place, __u32 from)
+/*
+ * Copies the answer that begins with word `from` of its place into the payload, if it ends within `room` words: its
+ * `about` to word `to`, its own bytes behind that, and its view to where an `elec_told` has it. Returns its length with
+ * an `elec_told`.
+ */
+__noinline int elec_copy_answer(__u32 place, __u32 from, __u32 to, __u32 room)
 {
-	struct elec_scratch *scratch;
-	__u64 *s, client, request;
-	__u32 zero = 0, bytes;
-	struct elec_answer *a;
+	struct elec_answer *a = bpf_map_lookup_elem(&elec_answers, &place);
+	struct elec_scratch *scratch = elec_scratch_get();
+	volatile __u64 *told;
+	__u32 bytes, words;
+	__u64 *s;
 
-	scratch = bpf_map_lookup_elem(&elec_scratch, &zero);
-	a = bpf_map_lookup_elem(&elec_answers, &place);
-	if (!scratch || !a || from > 1 + ELEC_QUESTION_WORDS)
+	if (!scratch || !a)
 		return 0;
 	bytes = *(volatile __u32 *)&a->bytes;
-	if (!bytes || bytes > ELEC_ANSWER_WORDS * 8)
+	if (bytes < ELEC_TOLD_WORDS * 8 || bytes > ELEC_ANSWER_WORDS * 8)
 		return 0;
-	s = (__u64 *)scratch->payload;
-	client = s[1];
-	request = s[2];
-	for (__u32 i = 0; i < ELEC_ANSWER_WORDS; i++) {
-		if (i * 8 >= bytes)
+	words = (bytes + 7) / 8 - ELEC_TOLD_WORDS;
+	if (to + 1 + words > room)
+		return 0;
+	told = a->words + elec_between(0, from, 1 + ELEC_QUESTION_WORDS);
+	s = (__u64 *)scratch->payload + elec_between(0, to, ELEC_ROW_WORDS);
+	s[0] = told[0];
+	((struct elec_told *)scratch->payload)->view = told[1];
+	for (__u32 i = 0; i < ELEC_ANSWER_WORDS - ELEC_TOLD_WORDS; i++) {
+		if (i >= words)
 			break;
-		s[i] = *(volatile __u64 *)&a->words[from + i];
+		s[i + 1] = told[i + ELEC_TOLD_WORDS];
 	}
-	s[2] = client;
-	s[3] = request;
 	return bytes;
 }
 
 /* The hash of the question. */
-__noinline __u64 elec_hash_question(__u32 words)
+__noinline __u64 elec_hash_question(__u32 at, __u32 words)
 {
-	struct elec_scratch *scratch;
-	__u32 zero = 0;
+	struct elec_scratch *scratch = elec_scratch_get();
 	__u64 *s, hash;
 
-	scratch = bpf_map_lookup_elem(&elec_scratch, &zero);
 	if (!scratch)
 		return 0;
-	s = (__u64 *)scratch->payload;
+	s = scratch->asked + elec_between(0, at, ELEC_ROW_WORDS);
 	hash = elec_mix(elec_params.answer_seed, s[0] & ELEC_ASK_ABOUT);
 	for (__u32 i = ELEC_ASK_WORDS; i < ELEC_ASK_WORDS + ELEC_QUESTION_WORDS; i++) {
 		if (i >= words)
@@ -127,25 +135,27 @@ __noinline __u64 elec_hash_question(__u32 words)
 	return hash;
 }
 
-/*
- * Puts the answer in place of the question, `n` bytes of a message. Returns its length; 0 if there is none, or none that
- * is whole: then the scratch may hold anything.
- */
-static __always_inline int elec_find_answer(struct elec_scratch *scratch, __u32 n)
+/* As elec_copy_answer, for the question; 0 if there is no answer, or none that is whole: the payload may hold anything. */
+__noinline int elec_find_answer(__u32 at, __u32 words, __u32 to, __u32 room)
 {
-	__u32 words = (n + 7) / 8, place;
+	struct elec_scratch *scratch = elec_scratch_get();
 	struct elec_answer *a;
+	struct elec_ask *ask;
 	__u64 hash, version;
+	__u32 place;
 	int bytes;
 
-	if (*(__u64 *)(scratch->payload + 16) >> 62 != ELEC_ASK_MARK || ELEC_ASK_COPY(*(__u64 *)scratch->payload) > 1)
+	if (!scratch || words > ELEC_ASK_WORDS + ELEC_QUESTION_WORDS)
 		return 0;
-	hash = elec_hash_question(words);
+	ask = (struct elec_ask *)(scratch->asked + elec_between(0, at, ELEC_ROW_WORDS));
+	if (ask->request >> 62 != ELEC_ASK_MARK || ELEC_ASK_COPY(ask->about) > 1)
+		return 0;
+	hash = elec_hash_question(at, words);
 	/* Two places where it may be. */
 	place = hash & (elec_params.answers - 1);
-	if (!elec_is_answer(place, words, hash)) {
+	if (!elec_is_answer(place, at, words, hash)) {
 		place = hash >> 32 & (elec_params.answers - 1);
-		if (!elec_is_answer(place, words, hash))
+		if (!elec_is_answer(place, at, words, hash))
 			return 0;
 	}
 	a = bpf_map_lookup_elem(&elec_answers, &place);
@@ -153,9 +163,9 @@ static __always_inline int elec_find_answer(struct elec_scratch *scratch, __u32 
 		return 0;
 	version = elec_load(&a->version);
 	/* Once more: now it is of this version. */
-	if (version & 1 || !elec_is_answer(place, words, hash))
+	if (version & 1 || !elec_is_answer(place, at, words, hash))
 		return 0;
-	bytes = elec_copy_answer(place, words - ELEC_ASK_WORDS + 1);
+	bytes = elec_copy_answer(place, words - ELEC_ASK_WORDS + 1, to, room);
 	/* Written meanwhile: what was read may be half of one answer and half of another. */
 	if (elec_load(&a->version) != version)
 		return 0;
@@ -164,33 +174,85 @@ static __always_inline int elec_find_answer(struct elec_scratch *scratch, __u32 
 	return bytes;
 }
 
+/* The answers to a row whose message has `room` whole words: all of them, or none. Returns their length with an `elec_told`. */
+__noinline int elec_find_answers(__u32 room)
+{
+	struct elec_scratch *scratch = elec_scratch_get();
+	__u32 at = ELEC_ASK_WORDS, to = ELEC_TOLD_WORDS, end;
+
+	if (!scratch)
+		return 0;
+	end = at + (ELEC_ASK_BYTES(scratch->asked[0]) + 7) / 8;
+	if (end > room)
+		return 0;
+	for (int i = 0; i < ELEC_ROW_WORDS / ELEC_ASK_WORDS; i++) {
+		__u64 about = scratch->asked[elec_between(0, at, ELEC_ROW_WORDS)];
+		__u32 words = ELEC_ASK_WORDS + (ELEC_ASK_BYTES(about) + 7) / 8, bytes;
+
+		if (at + words > end)
+			break;
+		bytes = elec_find_answer(at, words, to, room);
+		if (!bytes)
+			break;
+		at += words;
+		to += 1 + (bytes + 7) / 8 - ELEC_TOLD_WORDS;
+		if (at == end)
+			return to * 8;
+	}
+	return 0;
+}
+
+/* Makes the payload the answer to what was asked, a message of `n` bytes. Returns its length, or 0. */
+static __always_inline int elec_tell(struct elec_scratch *scratch, __u32 n)
+{
+	struct elec_told *told = (struct elec_told *)scratch->payload;
+	struct elec_ask *ask = (struct elec_ask *)scratch->asked;
+	int bytes;
+
+	if (ask->request >> 62 == ELEC_ROW_MARK) {
+		bytes = elec_find_answers(n / 8);
+		told->about = ELEC_ROW_TOLD(ask->about);
+	} else {
+		/* Its own bytes are to follow the `elec_told`, in whose last word its `about` stands until it is moved. */
+		bytes = elec_find_answer(0, (n + 7) / 8, ELEC_TOLD_WORDS - 1, ELEC_ANSWER_WORDS);
+		told->about = told->request;
+	}
+	told->client = ask->client;
+	told->request = ask->request;
+	return bytes;
+}
+
 /* A message of a client, whose checksum the stack has yet to verify. */
 static __always_inline int elec_answer(void *ctx, bool xdp, struct elec_frame *f, struct elec_control *c)
 {
+	const __u32 payload = elec_l4_off() + ELEC_L4_BYTES;
 	struct elec_hdr *h = &f->l4.hdr;
-	__u32 zero = 0, n = h->payload_bytes;
 	struct elec_scratch *scratch;
-	__u64 now;
+	__u32 n = h->payload_bytes;
+	__u64 now, mark;
 	int bytes;
 
-	if (!elec_params.answers || h->sender != ELEC_SENDER_CLIENT || n < ELEC_ASK_WORDS * 8 ||
-	    n > (ELEC_ASK_WORDS + ELEC_QUESTION_WORDS) * 8)
+	if (!elec_params.answers || h->sender != ELEC_SENDER_CLIENT || n < ELEC_ASK_WORDS * 8 || n > ELEC_ROW_WORDS * 8)
 		return ELEC_PASS_MESSAGE;
 	if (elec_state_of(elec_load(&c->gate)) != ELEC_STATE_LEAD || *(volatile __u64 *)&c->protects)
 		return ELEC_PASS_MESSAGE;
 	/* L14: the clock first, then the table. */
 	now = elec_boot_now(c);
-	if (now >= elec_load(&c->answer_until_ns) || !elec_is_known(f, now) || !elec_checksum_ok(ctx, xdp, f))
+	if (now >= elec_load(&c->answer_until_ns))
 		return ELEC_PASS_MESSAGE;
-	scratch = bpf_map_lookup_elem(&elec_scratch, &zero);
-	if (!scratch)
+	/* A write is spared the rest. Nothing rests on this look. */
+	scratch = elec_scratch_get();
+	if (!scratch || elec_read(ctx, xdp, payload, scratch->asked, sizeof(struct elec_ask)))
 		return ELEC_PASS_MESSAGE;
-	n = elec_between(ELEC_ASK_WORDS * 8, n, (ELEC_ASK_WORDS + ELEC_QUESTION_WORDS) * 8);
-	*(__u64 *)(scratch->payload + (n & ~7u)) = 0;
-	if (elec_read(ctx, xdp, elec_l4_off() + ELEC_L4_BYTES, scratch->payload, n))
+	mark = ((struct elec_ask *)scratch->asked)->request >> 62;
+	if ((mark != ELEC_ASK_MARK && mark != ELEC_ROW_MARK) || !elec_is_known(f, now) || !elec_checksum_ok(ctx, xdp, f))
 		return ELEC_PASS_MESSAGE;
-	bytes = elec_find_answer(scratch, n);
-	if (bytes <= 0 || bytes > ELEC_ANSWER_WORDS * 8)
+	n = elec_between(ELEC_ASK_WORDS * 8, n, ELEC_ROW_WORDS * 8);
+	scratch->asked[n / 8] = 0;
+	if (elec_read(ctx, xdp, payload, scratch->asked, n))
+		return ELEC_PASS_MESSAGE;
+	bytes = elec_tell(scratch, n);
+	if (bytes <= 0 || bytes > ELEC_ROW_WORDS * 8)
 		return ELEC_PASS_MESSAGE;
 	if (elec_resize(ctx, xdp, f, bytes))
 		return ELEC_PASS_MESSAGE;

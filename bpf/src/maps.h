@@ -129,6 +129,8 @@ struct {
 
 struct elec_scratch {
 	__u8 payload[ELEC_SUM_PARTS * ELEC_SUM_BYTES];
+	/* A client's questions, while the payload becomes their answers; a question may be sought behind the last word. */
+	__u64 asked[ELEC_ROW_WORDS + ELEC_ASK_WORDS + ELEC_QUESTION_WORDS];
 } __attribute__((aligned(8)));
 
 struct {

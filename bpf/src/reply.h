@@ -73,7 +73,7 @@ static __always_inline void elec_answer_headers(struct elec_frame *f, __u64 view
 	h->first = 0;
 	h->last = 0;
 	h->round_tag = 0;
-	h->leader_epoch = 0;
+	h->leader_epoch = ELEC_TOLD_BY_KERNEL;
 	h->auth_tag = 0;
 }
 

@@ -14,6 +14,12 @@ pub const TOLD_BYTES: usize = 32;
 pub const QUESTION_BYTES_MAX: usize = 256;
 /// Longest answer that is kept, with what stands before it: it passes every network.
 pub const ANSWER_BYTES_MAX: usize = 1280 - 40 - 8 - crate::abi::HEADER_BYTES;
+/// Longest row of questions, with the room for its answers.
+pub const ROW_BYTES_MAX: usize = crate::abi::PAYLOAD_BYTES_MAX;
+/// The two highest bits of a row's `request`.
+pub const ROW_MARK: u64 = 1;
+/// The `leader_epoch` of what a kernel answers: whoever sees it may send rows.
+pub const TOLD_BY_KERNEL: u16 = 1;
 
 /// What counts of the first word: not the fifth and sixth byte, which say which copy of the question it is.
 const ABOUT: u64 = 0xffff_0000_ffff_ffff;
@@ -98,6 +104,42 @@ impl Answer {
         told.truncate(self.bytes as usize);
         told.get_mut(16..TOLD_BYTES)?.copy_from_slice(&message[8..ASK_BYTES]);
         Some(told)
+    }
+}
+
+/// Several questions in one message, which is as long as their answers may be together.
+#[derive(Copy, Clone, Debug)]
+pub struct Row<'a>(&'a [u8]);
+
+impl<'a> Row<'a> {
+    /// That of a message, if it says that it is one.
+    pub fn of(message: &'a [u8]) -> Option<Self> {
+        (u64::from(*message.get(ASK_BYTES - 1)?) >> 6 == ROW_MARK).then_some(Self(message))
+    }
+
+    /// What begins with an `elec_ask` at this offset, filled up to whole words.
+    fn whole_at(bytes: &[u8], at: usize) -> Option<&[u8]> {
+        let length = u16::from_le_bytes(*bytes.get(at + 2..)?.first_chunk()?);
+        bytes.get(at..at + ASK_BYTES + usize::from(length).next_multiple_of(8))
+    }
+
+    /// The message that asks the question at this offset, and the offset of the next one, if any. The first is at [`ASK_BYTES`].
+    pub fn question_at(self, at: usize) -> Option<(&'a [u8], Option<usize>)> {
+        let questions = Self::whole_at(self.0, 0)?;
+        let message = Self::whole_at(questions, at)?;
+        Some((message, Some(at + message.len()).filter(|next| *next < questions.len())))
+    }
+
+    /// `so_far`, which begins empty, with the answer that the next question would get alone; `None` if there is no room for it.
+    pub fn answered(self, mut so_far: Vec<u8>, told: &[u8]) -> Option<Vec<u8>> {
+        if so_far.is_empty() {
+            let about = u64::from(u16::from_le_bytes(*self.0.first_chunk()?)) + 1;
+            so_far = [&about.to_le_bytes(), &[0; 8], &self.0[8..ASK_BYTES]].concat();
+        }
+        so_far[8..16].copy_from_slice(&told[8..16]);
+        so_far.extend(told[..8].iter().chain(&told[TOLD_BYTES..]));
+        so_far.resize(so_far.len().next_multiple_of(8), 0);
+        (so_far.len() <= self.0.len()).then_some(so_far)
     }
 }
 

@@ -10,7 +10,8 @@
 //! | Tail | `first` is echoed, as `round_tag` is; the log ends in `last` | 0 | who asked | none |
 //!
 //! In a Commit and in a Message of a member, `round_tag` counts what the sender has sent of these: an old one is
-//! told from news by it (U9).
+//! told from news by it (U9). A Message has no `leader_epoch`, but what a kernel answers a client has
+//! [`TOLD_BY_KERNEL`](crate::answers::TOLD_BY_KERNEL).
 //!
 //! Ops that the fast path packs into tagged words must fit 48 bits, or a forged op would come out of
 //! the word as another one; [`parse`] refuses them.

@@ -105,8 +105,16 @@ fn answers_while_it_may(hook: Hook, family: Family) {
         }
         assert!(pair.is_left_to_the_process(&ask(2, &[&question[..question.len() - 1], b"?"].concat())));
     }
+    // A row brings the room for its answers, up to a whole frame.
+    let (question, answer) = (ask(1, b"question"), [b'a'; 72]);
+    let head = [14 | (16 * 32) << 16, 8, 1_u64 << 62];
+    let row = [head.as_bytes(), &question.repeat(16), &[0; 776]].concat();
+    assert!(pair.is_left_to_the_process(&row));
+    pair.keep(&question, &answer);
+    let each = [&told(&question, b"")[..8], &answer].concat();
+    assert_eq!(pair.ask(&row), Some([[15, 3, head[1], head[2]].as_bytes(), &each.repeat(16)].concat()));
     let stats = pair.leader.stats().unwrap();
-    assert_eq!((stats.kernel(Verdict::TxAnswer), stats.kernel(Verdict::DropAnswerFailed)), (answered, 0));
+    assert_eq!((stats.kernel(Verdict::TxAnswer), stats.kernel(Verdict::DropAnswerFailed)), (answered + 1, 0));
 }
 
 #[test]

@@ -4,12 +4,14 @@
 mod common;
 
 use common::{PATIENCE, privileged, program, signal, start, wait_for};
+use electrode_replica::RawClient;
 use electrode_replica::node::process::NodeStatus;
 use paxos_demo::cli::BackendChoice;
 use paxos_demo::client::Client;
 use paxos_demo::cluster::{Cluster, Spec};
-use paxos_demo::state_machine::{Command, Expiry, SetOptions};
+use paxos_demo::state_machine::{Command, Expiry, Outcome, SetOptions};
 use paxos_demo::status::RoleName;
+use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 /// Three replicas over eBPF.
@@ -115,4 +117,45 @@ fn reads_go_on_while_the_leaders_process_hangs() {
     client.put(b"k", b"new").unwrap();
     assert_eq!(other.get(b"k").unwrap().as_deref(), Some(&b"new"[..]));
     signal(cluster.pid(id).unwrap(), libc::SIGCONT);
+}
+
+/// Each caller gets the newest value of its own key, whether the kernel has all of a row or not.
+#[test]
+fn reads_that_are_ready_together_share_a_packet() {
+    if !privileged("reads_that_are_ready_together_share_a_packet") || !can_answer() {
+        return;
+    }
+    let cluster = over_ebpf(true);
+    let outside = cluster.fabric().unwrap().host(3).netns();
+    let reader = outside.run(|| RawClient::connect(&cluster.config().clone().into())).unwrap().unwrap();
+    let (mut writer, mut values) = (cluster.client().unwrap(), Vec::new());
+    for key in 0..40 {
+        values.push(vec![key; key.into()]);
+        writer.put(&[key], &values[usize::from(key)]).unwrap();
+    }
+    let (mut asked, mut rounds) = (0, 0_u32);
+    wait_for("more answers of the kernel than packets", || {
+        for _ in 0..50 {
+            rounds += 1;
+            let changed = (rounds % 40) as u8;
+            values[usize::from(changed)] = rounds.to_le_bytes().repeat(rounds as usize % 30);
+            writer.put(&[changed], &values[usize::from(changed)]).unwrap();
+            let read = |key: u8| {
+                let mut get = Vec::new();
+                Command::Get { key: &[key] }.encode(&mut get).unwrap();
+                reader.read(get)
+            };
+            let mut calls: Vec<_> = (0..40).map(|key| Box::pin(read(key))).collect();
+            let mut context = Context::from_waker(Waker::noop());
+            let begun: Vec<_> = calls.iter_mut().map(|call| call.as_mut().poll(&mut context)).collect();
+            for ((call, begun), value) in calls.into_iter().zip(begun).zip(&values) {
+                let result = if let Poll::Ready(result) = begun { result } else { pollster::block_on(call) };
+                assert_eq!(Outcome::parse(&result.unwrap()), Ok(Outcome::Value(value)));
+                asked += 1;
+            }
+        }
+        let statuses = cluster.statuses(PATIENCE).unwrap();
+        let by_process: u64 = statuses.iter().flatten().map(|status| status.replica.counters.reads).sum();
+        (asked > by_process + statuses.iter().map(answers).sum::<u64>() + 1000).then_some(())
+    });
 }

@@ -51,13 +51,7 @@ struct Args {
 }
 
 fn main() -> ExitCode {
-    match compare(&Args::parse()) {
-        Ok(code) => ExitCode::from(code),
-        Err(error) => {
-            eprintln!("error: {error}");
-            ExitCode::from(EXIT_FAILED)
-        }
-    }
+    bench::exit(compare(&Args::parse()))
 }
 
 type Error = Box<dyn std::error::Error>;

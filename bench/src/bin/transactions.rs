@@ -7,7 +7,7 @@ use bench::transactions::{Run, Spec, System, Workload, measure};
 use clap::{Parser, ValueEnum};
 use paxos_demo::bench::progress::Progress;
 use paxos_demo::bench::table::{grouped, table};
-use paxos_demo::cli::EXIT_FAILED;
+use paxos_demo::cli::EXIT_DONE;
 use paxos_demo::report::{Pairs, median};
 use paxos_demo::stop::Stop;
 
@@ -36,13 +36,7 @@ struct Args {
 }
 
 fn main() -> ExitCode {
-    match compare(&Args::parse()) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            eprintln!("error: {error}");
-            ExitCode::from(EXIT_FAILED)
-        }
-    }
+    bench::exit(compare(&Args::parse()).map(|()| EXIT_DONE))
 }
 
 fn compare(args: &Args) -> Result<(), Box<dyn Error>> {

@@ -49,13 +49,7 @@ fn seconds(text: &str) -> Result<f64, String> {
 }
 
 fn main() -> ExitCode {
-    match compare(&Args::parse()) {
-        Ok(code) => ExitCode::from(code),
-        Err(error) => {
-            eprintln!("error: {error}");
-            ExitCode::from(EXIT_FAILED)
-        }
-    }
+    bench::exit(compare(&Args::parse()))
 }
 
 fn compare(args: &Args) -> Result<u8, Box<dyn std::error::Error>> {

@@ -41,5 +41,7 @@
 #define ELEC_QUESTION_WORDS 32
 #define ELEC_TOLD_WORDS 4
 #define ELEC_ANSWER_WORDS ((1280 - 40 - 8 - ELEC_HDR_BYTES) / 8)
+/* The longest row of questions, and of answers. */
+#define ELEC_ROW_WORDS (ELEC_PAYLOAD_BYTES_MAX / 8)
 
 #endif

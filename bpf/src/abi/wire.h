@@ -88,6 +88,19 @@ struct elec_told {
 /* 0: changes something, 3: whoever is asked may answer what it has. */
 #define ELEC_ASK_MARK 2
 
+/*
+ * A row is several questions in one message: an `elec_ask` with this mark, the questions, each with its `elec_ask` and
+ * filled up to whole words, then room for the answer, which is no longer than the row. That is an `elec_told`, and for
+ * each question in turn the `about` of its `elec_told` and its answer, filled up likewise.
+ */
+#define ELEC_ROW_MARK 1
+/* Of a row and in it: the length of the questions, or of the question. */
+#define ELEC_ASK_BYTES(about) ((about) >> 16 & 0xffff)
+/* What the answer to a row is about. */
+#define ELEC_ROW_TOLD(about) (((about) & 0xffff) + 1)
+/* The `leader_epoch` of what a kernel answers: whoever sees it may send rows. */
+#define ELEC_TOLD_BY_KERNEL 1
+
 _Static_assert(sizeof(struct elec_ask) == 8 * ELEC_ASK_WORDS, "words");
 _Static_assert(sizeof(struct elec_told) == 8 * ELEC_TOLD_WORDS, "words");
 

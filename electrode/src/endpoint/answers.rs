@@ -52,7 +52,8 @@ struct Kept {
 ///
 /// Only those are answered who asked this process lately ([`Self::admit`]): what a firewall keeps from it gets no answer.
 ///
-/// A question is a message that begins with `struct elec_ask` of `bpf/src/abi/wire.h`, its answer with `struct elec_told`.
+/// A question is a message that begins with `struct elec_ask` of `bpf/src/abi/wire.h`, its answer with `struct elec_told`. A
+/// [row](crate::answers::Row) of questions is answered if all of them are; otherwise it comes to the process whole.
 pub struct Answers<'a> {
     table: &'a mut Table,
     memory: &'a mut dyn Answering,

@@ -1,4 +1,4 @@
-//! Leader: a client's question is answered from the table (L14).
+//! Leader: a client's question, or a row of them, is answered from the table (L14).
 //!
 //! Whatever stands in the way has one verdict, `PassMessage`: the process answers. The clock is looked at before the table, so what is
 //! answered was right at a moment when nobody else led.
@@ -7,7 +7,7 @@ use super::frame::Checksum;
 use super::ingress::{At as Way, Next, Run};
 use super::{Control, Kernel};
 use crate::abi::{self, Header, Verdict};
-use crate::answers::{ASK_BYTES, Caller, QUESTION_BYTES_MAX, Question, TOLD_BYTES, places};
+use crate::answers::{ASK_BYTES, Caller, Question, ROW_BYTES_MAX, Row, TOLD_BY_KERNEL, TOLD_BYTES, places};
 use crate::types::{ReplicaSet, View};
 use crate::wire::Origin;
 use crate::words::GateState;
@@ -20,10 +20,13 @@ pub(super) enum At {
     LoadCaller,
     /// A place, as a whole: a program that meets one half written leaves the question to the process.
     ReadPlace {
+        /// Where in a row the question is.
+        at: usize,
         second: bool,
     },
     NoteUse {
         place: u32,
+        next: Option<usize>,
     },
 }
 
@@ -31,7 +34,7 @@ impl Run {
     /// A message of somebody who is no member.
     pub(super) fn ask(&self, kernel: &Kernel) -> Next {
         let (header, payload) = self.packet();
-        let lengths = ASK_BYTES..=ASK_BYTES + QUESTION_BYTES_MAX;
+        let lengths = ASK_BYTES..=ROW_BYTES_MAX;
         let may = kernel.params.answers > 0
             && header.sender == abi::SENDER_CLIENT
             && lengths.contains(&payload.len());
@@ -51,23 +54,36 @@ impl Run {
                 if !is_known || !self.datagram().checksum_is_right(&self.frame) {
                     return pass;
                 }
-                At::ReadPlace { second: false }
+                At::ReadPlace { at: ASK_BYTES, second: false }
             }
-            At::ReadPlace { second } => {
-                let (_, message) = self.packet();
+            At::ReadPlace { at, second } => {
+                let so_far = self.told.take();
+                let (_, whole) = self.packet();
+                let row = Row::of(whole);
+                let asked = row.map_or(Some((whole, None)), |row| row.question_at(at));
+                let Some((message, next)) = asked else { return pass };
                 let Some(question) = Question::of(message) else { return pass };
                 let place = places(question.hash(seed), kernel.params.answers)[usize::from(second)];
-                self.told = kernel.answers[place as usize].as_ref().and_then(|answer| answer.to(message));
-                match (&self.told, second) {
-                    (Some(_), _) => At::NoteUse { place },
-                    (None, false) => At::ReadPlace { second: true },
-                    (None, true) => return pass,
-                }
+                let told = kernel.answers[place as usize].as_ref().and_then(|answer| answer.to(message));
+                let (told, then) = match (told, row) {
+                    (None, _) if second => return pass,
+                    (None, _) => (so_far, At::ReadPlace { at, second: true }),
+                    (Some(told), None) => (Some(told), At::NoteUse { place, next }),
+                    (Some(told), Some(row)) => match row.answered(so_far.unwrap_or_default(), &told) {
+                        None => return pass,
+                        told => (told, At::NoteUse { place, next }),
+                    },
+                };
+                self.told = told;
+                then
             }
-            At::NoteUse { place } => {
+            At::NoteUse { place, next } => {
                 kernel.answers_used[place as usize] = true;
-                kernel.control.answered = 1;
-                return Err(Verdict::TxAnswer);
+                let Some(at) = next else {
+                    kernel.control.answered = 1;
+                    return Err(Verdict::TxAnswer);
+                };
+                At::ReadPlace { at, second: false }
             }
             At::LoadGate | At::LoadUntil => return pass,
         };
@@ -85,7 +101,8 @@ impl Run {
             sender: Some(params.me),
             incarnation: params.incarnation,
         };
-        let header: Header = me.message(View(view), ReplicaSet::EMPTY, told.len() as u16);
+        let header = me.message(View(view), ReplicaSet::EMPTY, told.len() as u16);
+        let header = Header { leader_epoch: TOLD_BY_KERNEL.into(), ..header };
         let partial = params.partial_checksums && self.datagram().checksum_is_partial(&self.frame);
         let checksum = if partial { Checksum::Partial } else { Checksum::Full };
         self.datagram().reply_with(&self.frame, &header, told, checksum)

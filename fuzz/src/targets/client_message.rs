@@ -3,7 +3,7 @@
 use electrode::types::{OpNumber, ReplicaId, View};
 use paxos_demo::message::{
     self, CHANGE_VOTE_BYTES, ChangeVote, ClientReply, ClientRequest, CopyPart, GetCopy, Have, Packet, Part,
-    ReplyStatus, Standing, VoteAnswer, encode_status_reply, encode_status_request,
+    READ, ReplyStatus, Row, RowReply, Standing, VoteAnswer, encode_status_reply, encode_status_request,
 };
 use paxos_demo::state_machine::{Command, Expiry, Outcome, SetCondition, SetOptions, Strings, Watched};
 
@@ -109,6 +109,16 @@ fn seeds() -> Vec<Vec<u8>> {
     let wish = ChangeVote { nonce: 9, member: ReplicaId(3), votes: true, only_tries: false };
     add(&|out| wish.encode(out));
     add(&|out| VoteAnswer { nonce: 9, standing: Standing::UnderWay, text: "later" }.encode(out));
+    let (mut read, mut reads, mut results) = (Vec::new(), Vec::new(), Vec::new());
+    ClientRequest { client: 4, request: READ | 1, attempt: 1, command: b"abc" }
+        .encode(&mut read)
+        .expect("it is short");
+    for _ in 0..2 {
+        Row::push(&mut reads, &read);
+        RowReply::push(&mut results, ReplicaId(1), b"abc");
+    }
+    add(&|out| Row { client: 9, number: 1, reads: &reads, bytes: 200 }.encode(out));
+    add(&|out| RowReply { client: 9, number: 1, view: View(3), results: &results }.encode(out));
     add(&|out| encode_status_request(9, 0, out));
     add(&|out| encode_status_request(9, 40, out));
     add(&|out| encode_status_reply(9, b"{}", out));
@@ -150,6 +160,15 @@ fn run(input: &[u8]) {
         }
         Packet::ChangePlace(wish) => wish.encode(&mut written),
         Packet::Roster(roster) => roster.encode(&mut written),
+        Packet::Row(row) => {
+            assert!(row.requests().count() * 80 < input.len(), "each read takes its room");
+            row.requests().for_each(|request| command(request.command));
+            row.encode(&mut written);
+        }
+        Packet::RowReply(row) => {
+            row.replies(std::iter::repeat((4, READ))).for_each(|reply| outcome(reply.result));
+            row.encode(&mut written);
+        }
         Packet::VoteAnswer(answer) => answer.encode(&mut written),
         Packet::StatusReply { nonce, json } => encode_status_reply(nonce, json, &mut written),
         Packet::GetCopy(question) => {

@@ -8,7 +8,7 @@
 use std::net::SocketAddr;
 
 use electrode::abi::{Kind, Verdict};
-use electrode::answers::{Answer, Caller, Question, places};
+use electrode::answers::{ASK_BYTES, Answer, Caller, Question, Row, places};
 use electrode::model::frame::{self, Checksum};
 use electrode::model::params::{BUSY_TRIES, SWAP_TRIES};
 use electrode::model::{Action, Config, Kernel, Params, Round};
@@ -104,9 +104,10 @@ fn ask() -> Vec<u8> {
 fn seeds() -> Vec<Vec<u8>> {
     let mut seeds = Vec::new();
     let client = Origin { group: 7, config_hash: 0x1122_3344_5566_7788, sender: None, incarnation: 0 };
-    let header = client.message(View(0), ReplicaSet::EMPTY, ask().len() as u16);
-    let question = [header.as_bytes(), &ask()].concat();
-    for flags in [LEAD, LEAD | IPV6] {
+    let row = [[14 | 64 << 16, 9, 1u64 << 62].as_bytes(), &ask(), &[0; 4], &ask(), &[0; 200]].concat();
+    for (flags, asked) in [(LEAD, ask()), (LEAD | IPV6, ask()), (LEAD, row)] {
+        let header = client.message(View(0), ReplicaSet::EMPTY, asked.len() as u16);
+        let question = [header.as_bytes(), &asked].concat();
         seeds.push([&[flags | WRAP], &question[..]].concat());
         seeds.push([vec![flags], wrap(flags, &question)].concat());
     }
@@ -182,8 +183,21 @@ fn check_answer(before: &Kernel, frame: &[u8], reply: &[u8]) {
     let datagram = frame::parse(reply, asked.from).expect("the answer is for whoever asked");
     assert!(datagram.checksum_is_right(reply));
     let (_, told) = wire::parse(datagram.payload(reply)).expect("the answer is well-formed");
-    let answers = before.answers.iter().flatten().filter_map(|answer| answer.to(question));
-    assert_eq!(answers.collect::<Vec<_>>(), [told]);
+    let answers = |question| {
+        before.answers.iter().flatten().filter_map(|answer| answer.to(question)).collect::<Vec<_>>()
+    };
+    if let Some(row) = Row::of(question) {
+        assert!(told.len() <= question.len(), "no answer to a row is longer than the row");
+        let (mut next, mut count) = (Some(ASK_BYTES), 0);
+        while let Some(at) = next {
+            let (question, after) = row.question_at(at).expect("all of it is questions");
+            assert_eq!(answers(question).len(), 1);
+            (next, count) = (after, count + 1);
+        }
+        assert_eq!(told[32..], [&[7; 76][..], &[0; 4]].concat().repeat(count));
+    } else {
+        assert_eq!(answers(question), [told]);
+    }
     assert_eq!(before.gate().state, GateState::Lead);
 }
 

@@ -9,6 +9,7 @@ mod arrivals;
 pub mod batch_socket;
 mod control;
 mod keys;
+mod link;
 mod look;
 pub mod model;
 mod seconds;
@@ -25,6 +26,7 @@ use self::arrivals::Arrivals;
 use self::batch_socket::BatchSocket;
 pub use self::control::{Control, Phase};
 pub use self::keys::{Keys, Skew};
+use self::link::Link;
 pub use self::look::Look;
 use self::model::Model;
 use self::seconds::Seconds;
@@ -120,13 +122,13 @@ pub fn run(socket: UdpSocket, group: &Group, load: Load, control: &Control) -> R
     if load.rate.is_some() {
         arrivals::be_punctual()?;
     }
-    let mut run = Run::new(socket, group, load, control)?;
+    let mut run = Run::new(group, load, control);
     run.clients.iter_mut().take(1).for_each(|client| client.model.longest_command(&mut run.command));
     let (bytes, max) = (run.command.len(), group.part_bytes_max());
     if bytes > max {
         return Err(CommandTooLong { bytes, max }.into());
     }
-    run.work()?;
+    run.work(socket)?;
     Ok(run.outcome)
 }
 
@@ -141,14 +143,13 @@ struct Run<'a> {
     group: &'a Group,
     load: Load,
     control: &'a Control,
-    socket: BatchSocket,
     /// The member that all sessions send to: the socket is connected to it.
     leader: usize,
     heard_at: Instant,
     clients: Vec<Client>,
     /// None in a closed loop, and none in the end.
     arrivals: Option<Arrivals>,
-    by_id: HashMap<u64, usize>,
+    by_id: HashMap<u64, usize, ahash::RandomState>,
     /// Sessions whose packet is to be sent.
     outbox: Vec<usize>,
     command: Vec<u8>,
@@ -159,15 +160,11 @@ struct Run<'a> {
 }
 
 impl<'a> Run<'a> {
-    fn new(socket: UdpSocket, group: &'a Group, load: Load, control: &'a Control) -> Result<Self, LoadError> {
+    fn new(group: &'a Group, load: Load, control: &'a Control) -> Self {
         let leader = 0;
-        socket.connect(group.members()[leader])?;
-        // Long enough to sleep in, short enough that a lost packet is noticed soon after its retry time.
-        socket.set_read_timeout(Some((group.retry() / 4).max(Duration::from_millis(1))))?;
-        let socket = BatchSocket::new(socket, load.clients);
         let start = Instant::now();
         let mut clients = Vec::with_capacity(load.clients);
-        let mut by_id = HashMap::with_capacity(load.clients);
+        let mut by_id = HashMap::default();
         for index in 0..load.clients {
             let id = random_id();
             by_id.insert(id, index);
@@ -177,11 +174,10 @@ impl<'a> Run<'a> {
                 arrived: start,
             });
         }
-        Ok(Self {
+        Self {
             group,
             load,
             control,
-            socket: if load.apart { socket.apart() } else { socket },
             leader,
             heard_at: start,
             clients,
@@ -202,10 +198,11 @@ impl<'a> Run<'a> {
                 latency: latencies(&[]),
                 p99_by_second: Vec::new(),
             },
-        })
+        }
     }
 
-    fn work(&mut self) -> Result<(), LoadError> {
+    fn work(&mut self, socket: UdpSocket) -> Result<(), LoadError> {
+        let link = &mut Link::new(socket, self.group, self.leader, &self.load)?;
         let start = Instant::now();
         if self.arrivals.is_none() {
             (0..self.clients.len()).for_each(|index| self.next(index, start));
@@ -213,12 +210,12 @@ impl<'a> Run<'a> {
         let scan_interval = self.group.retry() / 4;
         let mut scan_at = start + scan_interval;
         loop {
-            self.send()?;
-            let received = self.receive()?;
+            self.send(link)?;
+            let received = self.receive(&mut link.socket)?;
             let now = Instant::now();
             // What has come belongs to the phase in which it came.
             for i in 0..received {
-                self.on_datagram(i, now);
+                link.replies(self.group, i, now, |reply| self.on_reply(reply, now));
             }
             if let Some(arrivals) = &mut self.arrivals {
                 arrivals.advance(now);
@@ -243,18 +240,18 @@ impl<'a> Run<'a> {
     }
 
     /// Waits for answers, but not beyond the next arrival.
-    fn receive(&mut self) -> io::Result<usize> {
+    fn receive(&self, socket: &mut BatchSocket) -> io::Result<usize> {
         if let Some(arrivals) = &self.arrivals {
             let time = arrivals.next_at().saturating_duration_since(Instant::now());
-            if !self.socket.is_readable_within(time.min(self.group.retry() / 4))? {
+            if !socket.is_readable_within(time.min(self.group.retry() / 4))? {
                 return Ok(0);
             }
         }
         if self.load.is_dialogue() {
             let look = Look::begin();
-            while !self.socket.is_readable_within(Duration::ZERO)? && look.goes_on() {}
+            while !socket.is_readable_within(Duration::ZERO)? && look.goes_on() {}
         }
-        self.socket.receive()
+        socket.receive()
     }
 
     /// Lets idle sessions begin what has arrived.
@@ -316,11 +313,10 @@ impl<'a> Run<'a> {
         }
     }
 
-    fn on_datagram(&mut self, i: usize, now: Instant) {
-        let Some(reply) = self.group.parse_reply(self.socket.datagram(i)) else { return };
+    fn on_reply(&mut self, reply: &ClientReply<'_>, now: Instant) {
         let Some(&index) = self.by_id.get(&reply.client) else { return };
         let client = &mut self.clients[index];
-        match client.session.on_reply(self.group, &reply, now) {
+        match client.session.on_reply(self.group, reply, now) {
             Step::Wait(_) => {}
             Step::Send => self.again(index),
             Step::Done => {
@@ -333,7 +329,7 @@ impl<'a> Run<'a> {
                     self.outcome.latency.saturating_record(latency.as_nanos() as u64);
                 }
                 if let Err(text) = verdict {
-                    let text = format!("{text} (reply {})", describe(&reply));
+                    let text = format!("{text} (reply {})", describe(reply));
                     self.failed(index, text, now);
                 } else {
                     self.answered(index, now);
@@ -417,7 +413,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    fn send(&mut self) -> io::Result<()> {
+    fn send(&mut self, link: &mut Link) -> io::Result<()> {
         if self.outbox.is_empty() {
             return Ok(());
         }
@@ -426,13 +422,17 @@ impl<'a> Run<'a> {
             self.outbox.iter().rev().map(|&i| self.clients[i].session.target()).find(|&t| t != self.leader);
         if let Some(leader) = moved {
             self.leader = leader;
-            self.socket.connect(self.group.members()[leader])?;
+            link.socket.connect(self.group.members()[leader])?;
             self.follow(leader);
         }
         let clients = &self.clients;
         // Packets of one length leave as one.
         self.outbox.sort_by_key(|&index| std::cmp::Reverse(clients[index].session.bytes()));
-        self.socket.send(self.outbox.iter().flat_map(|&index| clients[index].session.packets()))?;
+        link.send(
+            self.group,
+            self.leader,
+            self.outbox.iter().flat_map(|&index| clients[index].session.packets()),
+        )?;
         self.outbox.clear();
         Ok(())
     }

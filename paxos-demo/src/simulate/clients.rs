@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use electrode::abi::HEADER_BYTES;
 use electrode::model::frame;
 use fastrand::Rng;
 
@@ -12,12 +13,14 @@ use super::wire::build;
 use super::world::{Frame, Happening, World};
 use crate::store::session::{Group, RequestError, Session, Step};
 use crate::store::{COMMAND_HEADER_BYTES, Command, Outcome, Strings, Watched};
+use electrode_replica::client::rows::Rows;
 use electrode_replica::node::config::ClusterConfig;
 
 /// One of them.
 pub(super) struct Client {
     addr: SocketAddr,
     session: Session,
+    rows: Rows,
     /// Requests that are still to be made.
     left: u32,
     command: Vec<u8>,
@@ -65,6 +68,7 @@ impl Clients {
             clients.all.push(Client {
                 addr,
                 session,
+                rows: Rows::with_id(index as u64),
                 left: u32::MAX,
                 command: Vec::new(),
                 after: 0,
@@ -173,10 +177,17 @@ impl World {
     }
 
     fn client_send(&mut self, index: usize) {
-        let client = &self.clients.all[index];
-        let target = client.session.target();
-        let to = self.config.replicas[target];
-        let frames: Vec<_> = client.session.packets().map(|packet| build(client.addr, to, packet)).collect();
+        let now = self.clients.instant(self.now);
+        let Client { addr, session, rows, .. } = &mut self.clients.all[index];
+        let target = session.target();
+        let (to, mut frames) = (self.config.replicas[target], Vec::new());
+        for packet in session.packets() {
+            // Every other client asks in rows: the same twice, for it has one request at a time.
+            if index.is_multiple_of(2) || !(0..2).all(|_| rows.keep(target, &packet[HEADER_BYTES..], now)) {
+                frames.push(build(*addr, to, packet));
+            }
+        }
+        rows.send(&self.clients.group, now, |_, row| frames.push(build(*addr, to, row)));
         for frame in frames {
             self.send_request(target, frame);
         }
@@ -194,20 +205,26 @@ impl World {
         let Ok(datagram) = frame::parse(bytes, self.clients.all[index].addr) else { return };
         let now = self.clients.instant(self.now);
         let Clients { group, all, .. } = &mut self.clients;
-        let Some(packet) = group.parse(datagram.payload(bytes)) else { return };
-        if !all[index].session.is_busy() {
-            return;
-        }
-        let (client, request) = (all[index].session.id(), all[index].session.request());
-        let step = all[index].session.on_packet(group, &packet, now);
-        let result = (step == Step::Done).then(|| Answer {
-            client,
-            request,
-            command: all[index].command.clone(),
-            result: all[index].session.result(&packet).to_vec(),
-            after: all[index].after,
+        let Client { session, rows, command, after, .. } = &mut all[index];
+        let mut happened = None;
+        rows.receive(group, datagram.payload(bytes), now, |packet| {
+            if !session.is_busy() {
+                return;
+            }
+            let (client, request) = (session.id(), session.request());
+            let step = session.on_packet(group, packet, now);
+            let answer = (step == Step::Done).then(|| Answer {
+                client,
+                request,
+                command: command.clone(),
+                result: session.result(packet).to_vec(),
+                after: *after,
+            });
+            happened = Some((step, answer));
         });
-        self.client_step(index, step, result);
+        if let Some((step, answer)) = happened {
+            self.client_step(index, step, answer);
+        }
     }
 
     fn client_step(&mut self, index: usize, step: Step, answer: Option<Answer>) {

@@ -14,6 +14,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use electrode::abi::HEADER_BYTES;
+use electrode_replica::client::rows::Rows;
+use electrode_replica::wire::message::{ClientReply, Packet};
 use paxos_demo::linearize::number::{Answer, NumberOperation, Request};
 use paxos_demo::session::{Group, RequestError, Session, Step};
 use paxos_demo::state_machine::{Command, Outcome};
@@ -110,6 +113,7 @@ impl Recorder {
 
 struct Run {
     socket: UdpSocket,
+    rows: Rows,
     groups: [Group; 2],
     clients: Vec<Client>,
     by_id: HashMap<u64, usize>,
@@ -141,6 +145,7 @@ impl Run {
             by_id: clients.iter().enumerate().map(|(i, c)| (c.session.id(), i)).collect(),
             timers: (0..clients.len()).map(|i| Reverse((now, i))).collect(),
             socket,
+            rows: Rows::default(),
             groups,
             clients,
             pause,
@@ -169,6 +174,9 @@ impl Run {
                 let Some(Reverse((_, i))) = self.timers.pop() else { break };
                 self.on_time(i, now, stopping);
             }
+            let members = self.groups[0].members();
+            self.rows
+                .send(&self.groups[0], now, |member, row| drop(self.socket.send_to(row, members[member])));
             let until = self.timers.peek().map_or(now, |Reverse((at, _))| *at);
             self.wait(until.saturating_duration_since(now).min(Duration::from_millis(20)));
         }
@@ -237,13 +245,24 @@ impl Run {
         let session = &self.clients[i].session;
         // Lost like any datagram; the timer sends again.
         for packet in session.packets() {
-            let _ = self.socket.send_to(packet, self.groups[0].members()[session.target()]);
+            if !self.rows.keep(session.target(), &packet[HEADER_BYTES..], Instant::now()) {
+                let _ = self.socket.send_to(packet, self.groups[0].members()[session.target()]);
+            }
         }
         self.timers.push(Reverse((session.resend_at(), i)));
     }
 
     fn on_datagram(&mut self, datagram: &[u8]) {
-        let Some(reply) = self.groups[0].parse_reply(datagram) else { return };
+        let mut replies = Vec::new();
+        self.rows.receive(&self.groups[0], datagram, Instant::now(), |packet| {
+            if let Packet::Reply(reply) = packet {
+                replies.push((ClientReply { result: &[], ..*reply }, reply.result.to_vec()));
+            }
+        });
+        replies.iter().for_each(|(reply, result)| self.on_reply(ClientReply { result, ..*reply }));
+    }
+
+    fn on_reply(&mut self, reply: ClientReply<'_>) {
         let Some(&i) = self.by_id.get(&reply.client) else { return };
         let client = &mut self.clients[i];
         let step = client.session.on_reply(&self.groups[client.group], &reply, Instant::now());

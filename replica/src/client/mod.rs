@@ -10,6 +10,7 @@ pub(crate) mod handout;
 pub mod membership;
 pub(crate) mod packets;
 mod remote;
+pub mod rows;
 pub mod session;
 mod ticket;
 pub(crate) mod verbs;

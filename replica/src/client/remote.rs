@@ -15,6 +15,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use super::bell::Listener;
 use super::calls::Calls;
 use super::desk::{Counter, Desk, Job, wait_for};
+use super::rows::Rows;
 use super::session::Group as Members;
 use super::{Call, Reason, Ticket, WriteError, verbs};
 use crate::app::App;
@@ -108,6 +109,7 @@ impl RawClient {
         let stop = Arc::new(AtomicBool::new(false));
         let line = Line {
             calls: Calls::new(members.clone(), 0),
+            rows: Rows::default(),
             group: members,
             socket,
             jobs,
@@ -134,6 +136,7 @@ impl RawClient {
 /// What the thread has.
 struct Line {
     calls: Calls,
+    rows: Rows,
     group: Members,
     socket: UdpSocket,
     jobs: Receiver<Job>,
@@ -187,9 +190,10 @@ impl Line {
         for count in 0..BURST {
             match self.socket.recv(buffer) {
                 Ok(length) => {
-                    if let Some(packet) = self.group.parse(&buffer[..length]) {
-                        self.calls.on_packet(&packet, Instant::now());
-                    }
+                    let now = Instant::now();
+                    self.rows.receive(&self.group, &buffer[..length], now, |packet| {
+                        self.calls.on_packet(packet, now)
+                    });
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(count > 0),
                 Err(error) if is_passing(&error) => {}
@@ -201,11 +205,18 @@ impl Line {
 
     fn send(&mut self, packet: &mut Vec<u8>) {
         while let Some(outgoing) = self.calls.take_outgoing() {
+            // What does not leave is lost like any datagram, whatever the reason: the timers go on.
+            let send = |member: usize, datagram: &[u8]| {
+                drop(self.socket.send_to(datagram, self.group.members()[member]))
+            };
+            let now = Instant::now();
             for (member, payload) in outgoing.iter() {
-                self.group.encode_payload(payload, packet);
-                // What does not leave is lost like any datagram, whatever the reason: the timers go on.
-                let _ = self.socket.send_to(packet, self.group.members()[member]);
+                if !self.rows.keep(member, payload, now) {
+                    self.group.encode_payload(payload, packet);
+                    send(member, packet);
+                }
             }
+            self.rows.send(&self.group, now, send);
             self.calls.sent(outgoing);
         }
     }

@@ -49,15 +49,20 @@ impl<M: StateMachine> Replica<M> {
         leader.reads.push_back(Read { needs: self.log.last_op().next(), to, client, request, command });
     }
 
-    /// Answers from the state as it is here, if that is wanted and one datagram holds it; anything longer is for the leader.
+    /// Answers whoever is content with what is here; anything longer than a datagram is for the leader.
     pub(super) fn read_locally(&mut self, to: SocketAddr, asked: ClientRequest<'_>) -> bool {
-        let ClientRequest { client, request, attempt, command } = asked;
+        let ClientRequest { request, command, .. } = asked;
         // What was applied stays true between two views; one that recovers may have nothing.
         let has_state = !matches!(self.role, Role::Forming(_) | Role::Recovering(_) | Role::Stopped);
         let is_wanted = request & READ != 0 && request & LOCAL != 0 && has_state;
-        if !is_wanted || self.service.machine().check(command, Verb::Read) != Some(Verb::Read) {
-            return false;
-        }
+        is_wanted
+            && self.service.machine().check(command, Verb::Read) == Some(Verb::Read)
+            && self.answer_as_it_is(to, asked)
+    }
+
+    /// Answers from the state as it is here, if one datagram holds that. The result stays in `read_result`.
+    pub(super) fn answer_as_it_is(&mut self, to: SocketAddr, asked: ClientRequest<'_>) -> bool {
+        let ClientRequest { client, request, attempt, command } = asked;
         self.read_result.clear();
         let is_read = self.service.try_read(command, &mut self.read_result);
         if !is_read || self.read_result.len() > part_bytes_max(self.reach.of_all()) {

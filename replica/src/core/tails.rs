@@ -11,7 +11,7 @@ use super::electorate::Electorate;
 use super::{Action, NEVER, Replica, Role};
 use crate::core::plant::Plant;
 use crate::machine::{StateMachine, Verb};
-use crate::wire::message::{ClientReply, ClientRequest, LOCAL, READ, ReplyStatus, part_bytes_max};
+use crate::wire::message::{ClientRequest, LOCAL, READ};
 use bytes::Bytes;
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
 use std::collections::VecDeque;
@@ -31,6 +31,13 @@ struct Read {
     request: u64,
     attempt: u16,
     command: Bytes,
+}
+
+impl Read {
+    fn request(&self) -> ClientRequest<'_> {
+        let Self { client, request, attempt, .. } = *self;
+        ClientRequest { client, request, attempt, command: &self.command }
+    }
 }
 
 /// One question, and the reads that had arrived when it left.
@@ -139,7 +146,7 @@ impl<M: StateMachine> Replica<M> {
                     || vain_bytes > VAIN_BYTES_MAX
                     || !self.answer_here(&read, &mut vain_bytes)
                 {
-                    self.send_on(&read);
+                    self.turn_down(read.to, read.request());
                 }
             }
         }
@@ -167,28 +174,14 @@ impl<M: StateMachine> Replica<M> {
 
     /// Whether a read could be answered by the state of this moment.
     fn answer_here(&mut self, read: &Read, vain_bytes: &mut usize) -> bool {
-        self.read_result.clear();
         // Only an op moves the time, and only the leader makes one.
-        if self.service.machine().ends_ms(&read.command).is_some()
-            || !self.service.try_read(&read.command, &mut self.read_result)
-        {
+        if self.service.machine().ends_ms(&read.command).is_some() {
             return false;
         }
-        if self.read_result.len() > part_bytes_max(self.reach.of_all()) {
-            *vain_bytes += self.read_result.len();
-            return false;
-        }
-        self.counters.reads_by_tails += 1;
-        let Read { to, client, request, attempt, .. } = *read;
-        let (status, leader, view) = (ReplyStatus::Ok, self.leader(), self.view);
-        let reply = ClientReply { status, leader, view, client, request, attempt, result: &self.read_result };
-        self.outbox.reply(to, &reply);
-        true
-    }
-
-    fn send_on(&mut self, read: &Read) {
-        let Read { to, client, request, attempt, .. } = *read;
-        self.turn_down(to, ClientRequest { client, request, attempt, command: &[] });
+        let is_answered = self.answer_as_it_is(read.to, read.request());
+        self.counters.reads_by_tails += u64::from(is_answered);
+        *vain_bytes += if is_answered { 0 } else { self.read_result.len() };
+        is_answered
     }
 
     /// Asks all voters if the first ones are silent, and gives up if that does not help, or if this replica is behind.
@@ -200,7 +193,7 @@ impl<M: StateMachine> Replica<M> {
             let Tails { unasked, open, answered, .. } =
                 std::mem::replace(tails, Tails { rest_until, ..Tails::default() });
             for read in answered.into_iter().chain(open).flat_map(|question| question.reads).chain(unasked) {
-                self.send_on(&read);
+                self.turn_down(read.to, read.request());
             }
         } else if self.now >= tails.ask_all_at(retry_ns)
             && let Some(open) = &mut tails.open

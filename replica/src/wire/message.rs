@@ -16,6 +16,8 @@
 //! | 11 | how that stands | 16 bytes | text |
 //! | 12 | wish that a member is at an address, or question for all | 29 bytes | zeros: room for the answer |
 //! | 13 | who votes, and where members are | 22 bytes | address and port of each |
+//! | 14 | row of reads | 24 bytes | client requests, then zeros: room for the answer |
+//! | 15 | a kernel's answer to all of them | 32 bytes | of each reply its first 8 bytes and the result |
 //!
 //! Anybody can send a datagram, so parsing is strict: every byte is accounted for, reserved bytes are zero,
 //! and whatever does not fit is a [`MessageError`] that says what was wrong. Nothing here allocates.
@@ -28,6 +30,7 @@ use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 mod copy;
 mod part;
 mod roster;
+mod row;
 #[cfg(test)]
 mod tests;
 mod vote;
@@ -37,6 +40,7 @@ use super::fields::{exact, length, reserved, split};
 pub use copy::{COPY_HEADER_BYTES, CopyPart, GetCopy};
 pub use part::{Have, PART_HEADER_BYTES, Part, WINDOW_PARTS, checksum, window, window_end};
 pub use roster::{ChangePlace, Roster};
+pub use row::{Row, RowReply};
 pub use vote::{CHANGE_VOTE_BYTES, ChangeVote, Standing, VoteAnswer};
 
 /// First byte of a client request.
@@ -65,6 +69,10 @@ pub const TAG_VOTE_CHANGE: u8 = 11;
 pub const TAG_CHANGE_PLACE: u8 = 12;
 /// First byte of a list of members.
 pub const TAG_ROSTER: u8 = 13;
+/// First byte of a row of reads.
+pub const TAG_ROW: u8 = 14;
+/// First byte of the answer.
+pub const TAG_ROW_REPLY: u8 = 15;
 
 /// Set in the numbers of reads, which are counted apart from writes: the group does not remember them.
 pub const READ: u64 = 1 << 63;
@@ -333,6 +341,10 @@ pub enum Packet<'a> {
     ChangePlace(ChangePlace),
     /// Member to whoever asked.
     Roster(Roster<'a>),
+    /// Client to leader: several reads.
+    Row(Row<'a>),
+    /// The leader's kernel to the client.
+    RowReply(RowReply<'a>),
     /// Replica to replica; the bytes behind the tag, for [`crate::wire::codec::decode`].
     Peer(&'a [u8]),
     /// Anybody to replica: how are you? As long as the reply may be: who is asked in a stranger's name sends the
@@ -376,6 +388,8 @@ impl<'a> Packet<'a> {
             TAG_VOTE_CHANGE => VoteAnswer::parse(bytes).map(Self::VoteAnswer),
             TAG_CHANGE_PLACE => ChangePlace::parse(bytes).map(Self::ChangePlace),
             TAG_ROSTER => Roster::parse(bytes).map(Self::Roster),
+            TAG_ROW => Row::parse(bytes).map(Self::Row),
+            TAG_ROW_REPLY => RowReply::parse(bytes).map(Self::RowReply),
             tag => Err(MessageError::UnknownTag(tag)),
         }
     }

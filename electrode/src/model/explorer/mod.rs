@@ -8,6 +8,7 @@
 
 mod follower;
 mod leader;
+mod readers;
 mod succession;
 
 use std::collections::HashSet;
@@ -97,8 +98,8 @@ impl<U: User> World<U> {
     /// Of everything that steps depend on: not of constants, and not of counters.
     fn digest(&self) -> u64 {
         let mut hasher = DefaultHasher::new();
-        let Kernel { config, control, rounds, slots, scratch, .. } = &self.kernel;
-        (config.view, config.leader, control, rounds, slots, scratch).hash(&mut hasher);
+        let Kernel { config, control, rounds, slots, scratch, answers, .. } = &self.kernel;
+        (config.view, config.leader, control, rounds, slots, scratch, answers).hash(&mut hasher);
         self.cpus.hash(&mut hasher);
         self.user.hash(&mut hasher);
         hasher.finish()

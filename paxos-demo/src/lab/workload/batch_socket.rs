@@ -136,6 +136,14 @@ impl BatchSocket {
         Ok(())
     }
 
+    /// The same, each by itself.
+    pub fn send_apart<'p>(&mut self, packets: impl Iterator<Item = &'p [u8]>) -> io::Result<()> {
+        let joining = std::mem::take(&mut self.joining);
+        let sent = self.send(packets);
+        self.joining = joining;
+        sent
+    }
+
     /// Sends what the vectors from number `from` on point to. Returns how many are done with.
     fn send_from(&mut self, from: usize) -> io::Result<usize> {
         self.headers.clear();

@@ -161,11 +161,11 @@ fn an_open_loop_omits_no_wait() {
 
 /// A run in its window, with what each of three sessions asked so long ago, and the answers' times.
 fn window_end(rate: Option<f64>, asked_ms: [u64; 3], answers_ms: &[u64]) -> Outcome {
-    let ([socket], config) = sockets();
+    let ([_socket], config) = sockets();
     let (group, control) = (Group::new(&config), Control::default());
     let load =
         Load { clients: 4, payload_bytes: 8, rate, reads: None, apart: false, together: 1, keys: None };
-    let mut run = Run::new(socket, &group, load, &control).unwrap();
+    let mut run = Run::new(&group, load, &control);
     let start = Instant::now();
     run.window_start = Some(start);
     let now = start + Duration::from_secs(1);
@@ -204,12 +204,12 @@ fn what_came_before_the_end_of_the_window_is_measured() {
     let (group, control) = (Group::new(&config), Control::default());
     let replica = FakeReplica::start(socket, &config, |_| Act::Serve);
     let client = UdpSocket::bind("127.0.0.1:0").unwrap();
-    let mut run = Run::new(client, &group, Load::closed(1, 8), &control).unwrap();
+    let mut run = Run::new(&group, Load::closed(1, 8), &control);
     run.phase = Phase::Measure;
     run.window_start = Some(Instant::now());
     // Already over when the first answer comes.
     control.enter(Phase::Drain);
-    run.work().unwrap();
+    run.work(client).unwrap();
     assert_eq!((run.outcome.requests, run.outcome.latency.len()), (1, 1));
     replica.stop();
 }

@@ -193,7 +193,7 @@ impl Group {
     }
 
     /// Writes a datagram into `out`: header, then what `body` appends.
-    fn encode(&self, out: &mut Vec<u8>, body: impl FnOnce(&mut Vec<u8>)) {
+    pub(crate) fn encode(&self, out: &mut Vec<u8>, body: impl FnOnce(&mut Vec<u8>)) {
         out.clear();
         self.append(out, body);
     }
@@ -215,7 +215,7 @@ impl Group {
     }
 
     /// What a datagram holds; a short one passes every network.
-    pub(super) fn payload_bytes(&self, short: bool) -> usize {
+    pub(crate) fn payload_bytes(&self, short: bool) -> usize {
         if short { self.payload_bytes_max.min(SHORT_BYTES) } else { self.payload_bytes_max }
     }
 
@@ -273,10 +273,15 @@ impl Group {
 
     /// The application's part of a datagram of this group; `None` for anything else.
     pub fn parse<'a>(&self, datagram: &'a [u8]) -> Option<Packet<'a>> {
+        self.parse_whole(datagram).map(|(_, packet)| packet)
+    }
+
+    /// The same with its header.
+    pub(crate) fn parse_whole<'a>(&self, datagram: &'a [u8]) -> Option<(&'a Header, Packet<'a>)> {
         let (header, payload) = wire::parse(datagram).ok()?;
         let ours =
             header.group.get() == self.origin.group && header.config_hash.get() == self.origin.config_hash;
-        if ours { Packet::parse(payload).ok() } else { None }
+        if ours { Some((header, Packet::parse(payload).ok()?)) } else { None }
     }
 
     /// The client reply in a datagram of this group.

@@ -125,6 +125,9 @@ impl Inbox {
             Event::Message { from, sender, incarnation, fresh, payload } => match Packet::parse(payload) {
                 Ok(packet) if self.answers(&packet) => {}
                 Ok(Packet::Request(request)) => replica.on_request(now, from, request),
+                Ok(Packet::Row(row)) => {
+                    row.requests().for_each(|request| replica.on_request(now, from, request))
+                }
                 Ok(Packet::Part(part)) => replica.on_part(now, from, part),
                 Ok(Packet::Have(have)) => replica.on_have(now, from, have),
                 Ok(Packet::GetCopy(question)) => replica.on_get_copy(now, from, question),
@@ -155,7 +158,13 @@ impl Inbox {
                 }
                 Ok(Packet::StatusRequest { .. } | Packet::ChangeVote(_) | Packet::ChangePlace(_)) => {}
                 // Replies are for clients; what is malformed was counted by nobody's wish.
-                Ok(Packet::Reply(_) | Packet::Copy(_) | Packet::VoteAnswer(_) | Packet::Roster(_))
+                Ok(
+                    Packet::Reply(_)
+                    | Packet::RowReply(_)
+                    | Packet::Copy(_)
+                    | Packet::VoteAnswer(_)
+                    | Packet::Roster(_),
+                )
                 | Err(_) => {}
             },
             Event::Misconfigured { from, config_hash, keys_differ }
