@@ -10,7 +10,6 @@ use std::time::{Duration, Instant};
 use electrode::fabric::{Fabric, FabricConfig};
 use paxos_demo::bench::under_load::WARM_UP;
 use paxos_demo::stop::Stop;
-use paxos_demo::workload::Look;
 use paxos_demo::workload::batch_socket::BatchSocket;
 
 use crate::peers::Shape;
@@ -102,11 +101,8 @@ fn load(mut socket: BatchSocket, gets: &[Get], seconds: f64, stop: &Stop) -> io:
             return Err(io::Error::other("interrupted; everything that was made is removed"));
         }
         socket.send(next.drain(..).map(|number| &gets[number].request[..]))?;
-        if gets.len() == KEYS {
-            let look = Look::begin();
-            while !socket.is_readable_within(Duration::ZERO)? && look.goes_on() {}
-        }
-        let received = (0..TRIES).map(|_| socket.receive()).find(|received| !matches!(received, Ok(0)));
+        let receive = if gets.len() == KEYS { BatchSocket::look_and_receive } else { BatchSocket::receive };
+        let received = (0..TRIES).map(|_| receive(&mut socket)).find(|received| !matches!(received, Ok(0)));
         for i in 0..received.ok_or_else(|| io::Error::other("memcached answers no more"))?? {
             let (frame, text) =
                 socket.datagram(i).split_first_chunk::<FRAME_BYTES>().unwrap_or((&[0; FRAME_BYTES], &[]));

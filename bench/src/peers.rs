@@ -96,6 +96,7 @@ impl System {
                 no_leases: false,
                 no_kernel_reads: false,
                 apart: false,
+                generators: None,
                 replicas: shape.replicas,
                 clients: shape.clients,
                 rate_rps: None,

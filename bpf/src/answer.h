@@ -1,7 +1,8 @@
 /* SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause) */
 /*
- * Leader: a client's question, or a row of them, is answered from a table that user space keeps right (rule L14), in its own
- * packet. Whatever is not in it, or comes from somebody whom user space does not know yet, goes on as it came.
+ * Leader: a client's question, or a row of them, is answered from a table that user space keeps right
+ * (rule L14), in its own packet. Follower: a write is told so who leads. Whatever is not in the table, or comes from
+ * somebody whom user space does not know yet, goes on as it came.
  */
 #ifndef ELEC_ANSWER_H
 #define ELEC_ANSWER_H
@@ -202,23 +203,46 @@ __noinline int elec_find_answers(__u32 room)
 	return 0;
 }
 
-/* Makes the payload the answer to what was asked, a message of `n` bytes. Returns its length, or 0. */
-static __always_inline int elec_tell(struct elec_scratch *scratch, __u32 n)
+/* Whether a message is for this replica's table, by what it begins with. */
+static __always_inline bool elec_is_for_table(const struct elec_ask *ask, bool leads)
 {
-	struct elec_told *told = (struct elec_told *)scratch->payload;
-	struct elec_ask *ask = (struct elec_ask *)scratch->asked;
+	__u64 mark = ask->request >> 62;
+
+	if (leads)
+		return mark == ELEC_ASK_MARK || mark == ELEC_ROW_MARK;
+	return mark == ELEC_WRITE_MARK && ELEC_ASK_COPY(ask->about) == 1;
+}
+
+/* Makes the payload the answer to what was asked, a message of `n` bytes. Returns its length, or 0. */
+__noinline int elec_tell(__u32 n)
+{
+	struct elec_scratch *scratch = elec_scratch_get();
+	__u32 words = (n + 7) / 8;
+	struct elec_told *told;
+	struct elec_ask *ask;
+	__u64 request;
 	int bytes;
 
-	if (ask->request >> 62 == ELEC_ROW_MARK) {
+	if (!scratch)
+		return 0;
+	told = (struct elec_told *)scratch->payload;
+	ask = (struct elec_ask *)scratch->asked;
+	request = ask->request;
+	if (request >> 62 == ELEC_WRITE_MARK) {
+		ask->about = ELEC_WRITE_ABOUT(ask->about);
+		ask->request = (__u64)ELEC_ASK_MARK << 62;
+		words = ELEC_ASK_WORDS;
+	}
+	if (request >> 62 == ELEC_ROW_MARK) {
 		bytes = elec_find_answers(n / 8);
 		told->about = ELEC_ROW_TOLD(ask->about);
 	} else {
 		/* Its own bytes are to follow the `elec_told`, in whose last word its `about` stands until it is moved. */
-		bytes = elec_find_answer(0, (n + 7) / 8, ELEC_TOLD_WORDS - 1, ELEC_ANSWER_WORDS);
+		bytes = elec_find_answer(0, words, ELEC_TOLD_WORDS - 1, ELEC_ANSWER_WORDS);
 		told->about = told->request;
 	}
 	told->client = ask->client;
-	told->request = ask->request;
+	told->request = request;
 	return bytes;
 }
 
@@ -229,29 +253,33 @@ static __always_inline int elec_answer(void *ctx, bool xdp, struct elec_frame *f
 	struct elec_hdr *h = &f->l4.hdr;
 	struct elec_scratch *scratch;
 	__u32 n = h->payload_bytes;
-	__u64 now, mark;
+	__u64 now, state;
 	int bytes;
 
 	if (!elec_params.answers || h->sender != ELEC_SENDER_CLIENT || n < ELEC_ASK_WORDS * 8 || n > ELEC_ROW_WORDS * 8)
 		return ELEC_PASS_MESSAGE;
-	if (elec_state_of(elec_load(&c->gate)) != ELEC_STATE_LEAD || *(volatile __u64 *)&c->protects)
+	state = elec_state_of(elec_load(&c->gate));
+	if ((state != ELEC_STATE_LEAD && state != ELEC_STATE_FOLLOW) || *(volatile __u64 *)&c->protects)
 		return ELEC_PASS_MESSAGE;
 	/* L14: the clock first, then the table. */
 	now = elec_boot_now(c);
 	if (now >= elec_load(&c->answer_until_ns))
 		return ELEC_PASS_MESSAGE;
-	/* A write is spared the rest. Nothing rests on this look. */
+	/* A write at the leader is spared the rest. */
 	scratch = elec_scratch_get();
-	if (!scratch || elec_read(ctx, xdp, payload, scratch->asked, sizeof(struct elec_ask)))
+	if (!scratch || elec_read(ctx, xdp, payload, scratch->asked, sizeof(struct elec_ask)) ||
+	    !elec_is_for_table((struct elec_ask *)scratch->asked, state == ELEC_STATE_LEAD))
 		return ELEC_PASS_MESSAGE;
-	mark = ((struct elec_ask *)scratch->asked)->request >> 62;
-	if ((mark != ELEC_ASK_MARK && mark != ELEC_ROW_MARK) || !elec_is_known(f, now) || !elec_checksum_ok(ctx, xdp, f))
+	if (!elec_is_known(f, now) || !elec_checksum_ok(ctx, xdp, f))
 		return ELEC_PASS_MESSAGE;
-	n = elec_between(ELEC_ASK_WORDS * 8, n, ELEC_ROW_WORDS * 8);
-	scratch->asked[n / 8] = 0;
-	if (elec_read(ctx, xdp, payload, scratch->asked, n))
-		return ELEC_PASS_MESSAGE;
-	bytes = elec_tell(scratch, n);
+	if (n > sizeof(struct elec_ask)) {
+		__u32 rest = elec_between(1, n - sizeof(struct elec_ask), ELEC_ROW_WORDS * 8 - sizeof(struct elec_ask));
+
+		scratch->asked[ELEC_ASK_WORDS + rest / 8] = 0;
+		if (elec_read(ctx, xdp, payload + sizeof(struct elec_ask), scratch->asked + ELEC_ASK_WORDS, rest))
+			return ELEC_PASS_MESSAGE;
+	}
+	bytes = elec_tell(n);
 	if (bytes <= 0 || bytes > ELEC_ROW_WORDS * 8)
 		return ELEC_PASS_MESSAGE;
 	if (elec_resize(ctx, xdp, f, bytes))

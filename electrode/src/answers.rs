@@ -57,6 +57,19 @@ impl Question {
         may.then(|| Self(std::iter::once(about & ABOUT).chain(words(question)).collect()))
     }
 
+    /// That of the first copy of a write at a follower, which is the same for all of one kind: who leads?
+    pub fn of_write(message: &[u8]) -> Option<Self> {
+        let [about, _, request] = words(message.get(..ASK_BYTES)?).collect::<Vec<_>>()[..] else {
+            return None;
+        };
+        (request >> 62 == 0 && about >> 32 & 0xffff == 1).then(|| Self(vec![about & 0xffff | 1 << 63]))
+    }
+
+    /// Either of the two.
+    pub fn of_any(message: &[u8]) -> Option<Self> {
+        Self::of(message).or_else(|| Self::of_write(message))
+    }
+
     /// Its hash, from which its places follow.
     pub fn hash(&self, seed: u64) -> u64 {
         self.0.iter().fold(seed, |hash, word| mix(hash, *word))
@@ -98,7 +111,7 @@ impl Answer {
 
     /// The message that answers `message`, which asks this question; `None` if it asks another one.
     pub fn to(&self, message: &[u8]) -> Option<Vec<u8>> {
-        let Question(question) = Question::of(message)?;
+        let Question(question) = Question::of_any(message)?;
         let told = self.words.strip_prefix(&question[..])?;
         let mut told: Vec<u8> = told.iter().flat_map(|word| word.to_le_bytes()).collect();
         told.truncate(self.bytes as usize);

@@ -1,4 +1,4 @@
-//! Reads that the leader's kernel answers.
+//! Reads that the leader's kernel answers, and writes that a follower's sends on.
 #![cfg(feature = "ebpf")]
 
 mod common;
@@ -6,6 +6,7 @@ mod common;
 use common::{PATIENCE, privileged, program, signal, start, wait_for};
 use electrode_replica::RawClient;
 use electrode_replica::node::process::NodeStatus;
+use electrode_replica::wire::message::{ClientRequest, ReplyStatus};
 use paxos_demo::cli::BackendChoice;
 use paxos_demo::client::Client;
 use paxos_demo::cluster::{Cluster, Spec};
@@ -158,4 +159,35 @@ fn reads_that_are_ready_together_share_a_packet() {
         let by_process: u64 = statuses.iter().flatten().map(|status| status.replica.counters.reads).sum();
         (asked > by_process + statuses.iter().map(answers).sum::<u64>() + 1000).then_some(())
     });
+}
+
+#[test]
+fn a_followers_kernel_tells_writers_who_leads() {
+    if !privileged("a_followers_kernel_tells_writers_who_leads") || !can_answer() {
+        return;
+    }
+    let cluster = over_ebpf(true);
+    let (socket, group) = (cluster.client_socket().unwrap(), cluster.group());
+    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    let (mut set, mut datagram, mut buffer) = (Vec::new(), Vec::new(), [0; 2048]);
+    Command::Set { key: b"k", value: b"v" }.encode(&mut set).unwrap();
+    let (leader, _) = leader(&cluster);
+    let follower = (leader + 1) % 3;
+    wait_for("an answer of a follower's kernel", || {
+        for client in 1..=20 {
+            group.encode_request(
+                &ClientRequest { client, request: 1, attempt: 1, command: &set },
+                &mut datagram,
+            );
+            socket.send_to(&datagram, group.members()[follower]).unwrap();
+            let length = socket.recv(&mut buffer).unwrap();
+            let reply = group.parse_reply(&buffer[..length]).unwrap();
+            if reply.status != ReplyStatus::TryAgain {
+                let told = (reply.status, reply.leader.index(), reply.client, reply.request, reply.attempt);
+                assert_eq!(told, (ReplyStatus::NotLeader, leader, client, 1, 1));
+            }
+        }
+        (answers(&cluster.statuses(PATIENCE).unwrap()[follower]) > 0).then_some(())
+    });
+    assert_eq!(cluster.client().unwrap().get(b"k").unwrap(), None);
 }

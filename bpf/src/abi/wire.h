@@ -87,6 +87,9 @@ struct elec_told {
 #define ELEC_ASK_COPY(about) ((about) >> 32 & 0xffff)
 /* 0: changes something, 3: whoever is asked may answer what it has. */
 #define ELEC_ASK_MARK 2
+/* At a follower the first copies of all writes of one kind are one question, without bytes of its own: who leads? */
+#define ELEC_WRITE_MARK 0
+#define ELEC_WRITE_ABOUT(about) (((about) & 0xffff) | 1ull << 63)
 
 /*
  * A row is several questions in one message: an `elec_ask` with this mark, the questions, each with its `elec_ask` and

@@ -54,6 +54,8 @@ struct Kept {
 ///
 /// A question is a message that begins with `struct elec_ask` of `bpf/src/abi/wire.h`, its answer with `struct elec_told`. A
 /// [row](crate::answers::Row) of questions is answered if all of them are; otherwise it comes to the process whole.
+///
+/// While this endpoint follows, what is kept for a write is the answer to all writes: it tells who leads.
 pub struct Answers<'a> {
     table: &'a mut Table,
     memory: &'a mut dyn Answering,
@@ -97,13 +99,13 @@ impl Answers<'_> {
     /// Keeps the answer to a question. Of those that have no other place one makes room that nobody has asked for since it was looked
     /// at last; if there is none, the next one will.
     pub fn keep(&mut self, asked: &[u8], told: &[u8], rests: Rests) {
-        let Some(question) = Question::of(asked) else { return };
+        let Some(question) = Question::of_any(asked) else { return };
         let Some(answer) = Answer::new(self.memory.seed(), &question, told) else { return };
         self.table.make_room(self.memory.places());
         let both = places(answer.hash, self.memory.places());
         let holds = |place: &u32| {
             let kept = &self.table.kept[*place as usize];
-            kept.as_ref().is_some_and(|kept| Question::of(&kept.asked).as_ref() == Some(&question))
+            kept.as_ref().is_some_and(|kept| Question::of_any(&kept.asked).as_ref() == Some(&question))
         };
         let place = both
             .into_iter()
@@ -128,7 +130,7 @@ impl Answers<'_> {
             }
             let (asked, mut told) = (kept.asked, Vec::new());
             let rests = if self.memory.take_used(place) { again(&asked, &mut told) } else { None };
-            let question = Question::of(&asked).filter(|_| rests.is_some());
+            let question = Question::of_any(&asked).filter(|_| rests.is_some());
             let answer = question.and_then(|question| Answer::new(self.memory.seed(), &question, &told));
             match (rests, answer) {
                 (Some(rests), Some(answer)) => {

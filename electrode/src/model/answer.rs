@@ -1,4 +1,4 @@
-//! Leader: a client's question, or a row of them, is answered from the table (L14).
+//! Leader: a client's question, or a row of them, is answered from the table (L14). Follower: a write is.
 //!
 //! Whatever stands in the way has one verdict, `PassMessage`: the process answers. The clock is looked at before the table, so what is
 //! answered was right at a moment when nobody else led.
@@ -46,7 +46,13 @@ impl Run {
         let Control { virtual_now_ns: now, answer_until_ns, .. } = kernel.control;
         let seed = kernel.params.answer_seed;
         let next = match at {
-            At::LoadGate if kernel.gate().state == GateState::Lead => At::LoadUntil,
+            At::LoadGate => {
+                self.gate = kernel.gate();
+                match self.gate.state {
+                    GateState::Lead | GateState::Follow => At::LoadUntil,
+                    _ => return pass,
+                }
+            }
             At::LoadUntil if now < answer_until_ns || kernel.plants.clock_unchecked => At::LoadCaller,
             At::LoadCaller => {
                 let caller = Caller::new(seed, self.datagram().from);
@@ -59,10 +65,12 @@ impl Run {
             At::ReadPlace { at, second } => {
                 let so_far = self.told.take();
                 let (_, whole) = self.packet();
-                let row = Row::of(whole);
+                let leads = self.gate.state == GateState::Lead;
+                let row = Row::of(whole).filter(|_| leads);
                 let asked = row.map_or(Some((whole, None)), |row| row.question_at(at));
                 let Some((message, next)) = asked else { return pass };
-                let Some(question) = Question::of(message) else { return pass };
+                let question = if leads { Question::of(message) } else { Question::of_write(message) };
+                let Some(question) = question else { return pass };
                 let place = places(question.hash(seed), kernel.params.answers)[usize::from(second)];
                 let told = kernel.answers[place as usize].as_ref().and_then(|answer| answer.to(message));
                 let (told, then) = match (told, row) {
@@ -85,7 +93,7 @@ impl Run {
                 };
                 At::ReadPlace { at, second: false }
             }
-            At::LoadGate | At::LoadUntil => return pass,
+            At::LoadUntil => return pass,
         };
         Ok(Way::Ask(next))
     }

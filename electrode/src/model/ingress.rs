@@ -30,7 +30,7 @@ use crate::auth::Key;
 use crate::rules::{self, News};
 use crate::types::{OpNumber, View};
 use crate::wire;
-use crate::words::GateWord;
+use crate::words::{GateState, GateWord};
 
 /// What a step leaves behind.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -136,7 +136,7 @@ impl Run {
 
     /// Whether it has just found that it may answer a question by itself (L14).
     pub fn may_answer(&self) -> bool {
-        matches!(self.at, At::Ask(answer::At::LoadCaller))
+        matches!(self.at, At::Ask(answer::At::LoadCaller)) && self.gate.state == GateState::Lead
     }
 
     /// What the next step will do, for traces.

@@ -54,6 +54,9 @@ pub struct BenchArgs {
     /// travels as one, which is cheaper.
     #[arg(long)]
     pub apart: bool,
+    /// Threads that share the clients, each with a socket of its own. What a kernel answers on this machine is the work of whoever asks.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=64))]
+    pub generators: u8,
     /// What an acknowledgement promises: memory, process, disk or several of them.
     #[arg(long, value_enum, value_delimiter = ',', default_value = "memory")]
     pub durability: Vec<Durability>,

@@ -30,6 +30,7 @@ fn show(args: &DemoArgs, stop: &Stop) -> Result<u8, BenchError> {
                 no_leases: false,
                 no_kernel_reads: false,
                 apart: false,
+                generators: None,
                 replicas: args.replicas,
                 clients,
                 rate_rps: None,

@@ -195,6 +195,7 @@ fn settings(args: &LoadArgs, config: &ClusterConfig, replicas: usize) -> Vec<Set
         no_leases: !config.read_leases,
         no_kernel_reads: !config.kernel_reads,
         apart: args.apart,
+        generators: None,
     };
     let settings = vary(vec![group], &args.clients, |s, clients| s.clients = clients);
     let settings = vary(settings, &optional(&args.rate), |s, rate| s.rate_rps = rate);

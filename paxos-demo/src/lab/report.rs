@@ -139,6 +139,9 @@ pub struct Setting {
     /// Each request was a packet of its own, as those of clients with a socket each.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub apart: bool,
+    /// Threads that shared the clients; none: one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub generators: Option<u8>,
 }
 
 /// An MTU as a [`Setting`] has it.

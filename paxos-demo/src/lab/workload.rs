@@ -64,6 +64,18 @@ impl Load {
         Self { clients, payload_bytes, rate: None, reads: None, apart: false, together: 1, keys: None }
     }
 
+    /// The same load for so many generators, or for as many as there are sessions.
+    pub fn parts(self, generators: usize) -> Vec<Self> {
+        let part = |index| {
+            let clients = self.clients / generators + usize::from(index < self.clients % generators);
+            let rate = self.rate.map(|rate| rate * clients as f64 / self.clients as f64);
+            let keys =
+                self.keys.map(|keys| Keys { count: keys.share(self.clients).count * clients as u32, ..keys });
+            Self { clients, rate, keys, ..self }
+        };
+        (0..generators.min(self.clients)).map(part).collect()
+    }
+
     /// Whether a single session asks, and asks again as soon as it was answered.
     fn is_dialogue(&self) -> bool {
         self.clients == 1 && self.rate.is_none()
@@ -91,6 +103,21 @@ pub struct Outcome {
     pub latency: Histogram<u64>,
     /// In an open loop: the 99th percentile of each whole second of the window, in nanoseconds.
     pub p99_by_second: Vec<f64>,
+}
+
+impl Outcome {
+    /// What two generators found in the same window. No percentile of single seconds follows from theirs.
+    pub fn join(mut self, other: Self) -> Self {
+        self.requests += other.requests;
+        self.seconds = self.seconds.max(other.seconds);
+        self.checked += other.checked;
+        self.errors += other.errors;
+        self.error_samples.extend(other.error_samples);
+        self.retries += other.retries;
+        self.latency.add(other.latency).expect("their bounds are the same");
+        self.p99_by_second.clear();
+        self
+    }
 }
 
 /// Why a run could not be made.
@@ -247,11 +274,7 @@ impl<'a> Run<'a> {
                 return Ok(0);
             }
         }
-        if self.load.is_dialogue() {
-            let look = Look::begin();
-            while !socket.is_readable_within(Duration::ZERO)? && look.goes_on() {}
-        }
-        socket.receive()
+        if self.load.is_dialogue() { socket.look_and_receive() } else { socket.receive() }
     }
 
     /// Lets idle sessions begin what has arrived.

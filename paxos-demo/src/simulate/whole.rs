@@ -8,6 +8,7 @@ use std::hash::{Hash, Hasher};
 use clap::ValueEnum;
 use electrode::abi::Verdict;
 use electrode::model::{Action, Control, Kernel, Outcome};
+use electrode::words::GateState;
 
 use super::bytecode;
 use super::machine::Machine;
@@ -53,7 +54,7 @@ impl World {
                 Err(error) => return self.violate(Err(bytecode::failed(node, &error))),
             };
             let gate = machine.kernel.control.gate;
-            if outcome.verdict == Verdict::TxAnswer {
+            if outcome.verdict == Verdict::TxAnswer && before.state == GateState::Lead {
                 self.answers_alone(node);
             }
             self.tail_moved(node, cpu, &frame, before);

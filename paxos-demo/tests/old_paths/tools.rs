@@ -59,6 +59,7 @@ fn run(backend: &str, rps: f64) -> Run {
             no_leases: false,
             no_kernel_reads: false,
             apart: false,
+            generators: None,
             mtu: None,
             keys: None,
             replicas: 3,

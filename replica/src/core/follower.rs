@@ -16,6 +16,7 @@ use crate::machine::StateMachine;
 use crate::wire::peer::PeerMessage;
 use bytes::Bytes;
 use electrode::types::{OpNumber, ReplicaId, View};
+use std::net::SocketAddr;
 
 /// What only a follower has.
 #[derive(Debug)]
@@ -37,6 +38,8 @@ pub(super) struct Follower {
     stable: OpNumber,
     pub(super) likeness: Likeness,
     pub(super) tails: Box<Tails>,
+    /// A writer that was sent on, of whom the kernel has yet to hear.
+    pub(super) referred: Option<SocketAddr>,
 }
 
 impl Follower {
@@ -52,11 +55,12 @@ impl Follower {
             stable: OpNumber(0),
             likeness: Likeness::default(),
             tails: Box::default(),
+            referred: None,
         }
     }
 
     pub(super) fn deadline(&self, config: &ReplicaConfig) -> u64 {
-        self.ask_at.min(self.silence.deadline()).min(self.tails.deadline(config.repair_retry_ns))
+        self.ask_at.min(self.silence.deadline()).min(self.tails.deadline(config))
     }
 }
 

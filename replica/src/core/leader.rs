@@ -154,6 +154,7 @@ impl<M: StateMachine> Replica<M> {
             Role::Leader(_) => {}
             Role::Follower(_) => {
                 self.counters.requests_not_leader += 1;
+                self.note_referral(from, &request);
                 self.answer(from, request, ReplyStatus::NotLeader);
             }
             Role::Forming(_) | Role::Freezing(_) | Role::ViewChange(_) | Role::Recovering(_) => {

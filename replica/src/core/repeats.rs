@@ -1,11 +1,11 @@
 //! Answers that a leader's kernel repeats (L14): what was asked, and what has changed since.
 //!
 //! The kernel's table is the driver's. Here is what it needs to keep it right: questions worth keeping, the message that answers one
-//! now, and whatever a command changed.
+//! now, and whatever a command changed. A follower's kernel repeats one answer, to writes: who leads.
 
-use super::{Replica, Role};
+use super::{Replica, Role, fitting};
 use crate::machine::{Changes, StateMachine};
-use crate::wire::message::{ClientReply, ClientRequest, Packet, ReplyStatus, part_bytes_max};
+use crate::wire::message::{ClientReply, ClientRequest, Packet, READ, ReplyStatus, part_bytes_max};
 use electrode::endpoint::Rests;
 use std::net::SocketAddr;
 
@@ -52,6 +52,29 @@ impl<M: StateMachine> Replica<M> {
         let (status, leader, view) = (ReplyStatus::Ok, self.config.me, self.view);
         ClientReply { status, leader, view, client, request, attempt: 0, result: &result }.encode(answer);
         Some(rests)
+    }
+
+    /// This follower has told somebody who leads.
+    pub(super) fn note_referral(&mut self, by: SocketAddr, asked: &ClientRequest<'_>) {
+        if let Role::Follower(follower) = &mut self.role
+            && self.config.kernel_answers
+            && (asked.request & READ, asked.attempt) == (0, 1)
+        {
+            follower.referred = Some(by).filter(|by| by.port() != 0);
+        }
+    }
+
+    /// The last writer that was told so since this was called last, with a write, and the message that answers any.
+    pub fn take_referral(&mut self) -> Option<(Asked, Vec<u8>)> {
+        let Role::Follower(follower) = &mut self.role else { return None };
+        let (by, mut message, mut answer) = (follower.referred.take()?, Vec::new(), Vec::new());
+        let (client, request, attempt) = (0, 0, 1);
+        ClientRequest { client, request, attempt, command: &[] }.encode(&mut message).ok()?;
+        let (status, leader, view) = (ReplyStatus::NotLeader, self.leader(), self.view);
+        let places = self.places().for_clients();
+        let result = fitting(&places, self.config.part_bytes_max());
+        ClientReply { status, leader, view, client, request, attempt, result }.encode(&mut answer);
+        Some((Asked { by, message }, answer))
     }
 
     /// From now on, or no longer, is noted what commands change.

@@ -8,7 +8,7 @@
 //! the leader.
 
 use super::electorate::Electorate;
-use super::{Action, NEVER, Replica, Role};
+use super::{Action, NEVER, Replica, ReplicaConfig, Role};
 use crate::core::plant::Plant;
 use crate::machine::{StateMachine, Verb};
 use crate::wire::message::{ClientRequest, LOCAL, READ};
@@ -17,7 +17,7 @@ use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 
-/// Reads wait so many times as long as it takes to ask again, at most.
+/// Reads wait so many times as long as it takes to ask again, at most, or twice that of the delay of a commit's notice.
 const PATIENCE: u64 = 4;
 /// What went wrong is not tried again for so many times `leader_timeout_ns`.
 const REST: u64 = 3;
@@ -70,17 +70,18 @@ pub(super) struct Tails {
 }
 
 impl Tails {
-    fn give_up_at(&self, retry_ns: u64) -> u64 {
+    fn give_up_at(&self, config: &ReplicaConfig) -> u64 {
+        let patience = PATIENCE * config.repair_retry_ns.max(2 * config.commit_notice_delay_ns);
         let oldest = self.answered.front().or(self.open.as_ref());
-        oldest.map_or(NEVER, |question| question.left_at + PATIENCE * retry_ns)
+        oldest.map_or(NEVER, |question| question.left_at + patience)
     }
 
     fn ask_all_at(&self, retry_ns: u64) -> u64 {
         self.open.as_ref().filter(|open| !open.is_for_all).map_or(NEVER, |open| open.left_at + retry_ns)
     }
 
-    pub(super) fn deadline(&self, retry_ns: u64) -> u64 {
-        self.give_up_at(retry_ns).min(self.ask_all_at(retry_ns))
+    pub(super) fn deadline(&self, config: &ReplicaConfig) -> u64 {
+        self.give_up_at(config).min(self.ask_all_at(config.repair_retry_ns))
     }
 }
 
@@ -188,7 +189,7 @@ impl<M: StateMachine> Replica<M> {
     pub(super) fn tails_tick(&mut self) {
         let Role::Follower(follower) = &mut self.role else { return };
         let (tails, retry_ns) = (&mut *follower.tails, self.config.repair_retry_ns);
-        if self.now >= tails.give_up_at(retry_ns) {
+        if self.now >= tails.give_up_at(&self.config) {
             let rest_until = self.now + REST * self.config.leader_timeout_ns;
             let Tails { unasked, open, answered, .. } =
                 std::mem::replace(tails, Tails { rest_until, ..Tails::default() });

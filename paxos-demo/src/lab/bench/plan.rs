@@ -48,6 +48,7 @@ fn settings(args: &BenchArgs) -> Vec<Setting> {
         no_leases: false,
         no_kernel_reads: false,
         apart: args.apart,
+        generators: Some(args.generators).filter(|count| *count > 1),
     };
     let settings = vary(vec![usual], &args.replicas, |s, replicas| s.replicas = replicas);
     let settings = vary(settings, &args.clients, |s, clients| s.clients = clients);

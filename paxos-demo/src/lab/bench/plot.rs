@@ -241,6 +241,7 @@ fn common(setting: &Setting, varied: &str) -> String {
     parts.extend(setting.keys.map(|keys| keys.to_string()));
     parts.extend(no_leases.then(|| "no leases".to_owned()));
     parts.extend(apart.then(|| "sent apart".to_owned()));
+    parts.extend(setting.generators.map(|count| format!("{count} generators")));
     parts.extend(no_kernel_reads.then(|| "no reads by the kernel".to_owned()));
     if varied != promises::VARIED {
         parts.push(format!("durability {durability}"));

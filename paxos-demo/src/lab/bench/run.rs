@@ -6,13 +6,13 @@ use std::time::{Duration, Instant};
 
 use super::BenchError;
 use super::progress::Progress;
-use super::under_load::{Watch, under_load};
+use super::under_load::{Watch, under_loads};
 use crate::cli::stop::Stop;
 use crate::cli::{BackendChoice, HookChoice};
 use crate::lab::cluster::{Cluster, ClusterError, Spec};
 use crate::lab::measure::{MachineCpu, ProcessCpu, process_cpu};
 use crate::lab::report::{self, Latency, Run, Setting, round};
-use crate::lab::workload::Load;
+use crate::lab::workload::{Load, Outcome};
 use electrode_replica::core::status::RoleName;
 use electrode_replica::node::config::OffloadChoice;
 use electrode_replica::node::process::NodeStatus;
@@ -80,12 +80,13 @@ pub fn measure(spec: &RunSpec, stop: &Stop, progress: &mut Progress) -> Result<M
     }
     let mut cluster = Cluster::start(cluster_spec, stop)?;
 
-    let Setting { clients, payload_bytes, rate_rps, reads, apart, keys, .. } = spec.setting;
+    let Setting { clients, payload_bytes, rate_rps, reads, apart, keys, generators, .. } = spec.setting;
     let load =
         Load { clients, payload_bytes, rate: rate_rps.map(f64::from), reads, apart, together: 1, keys };
     let length = Duration::from_secs_f64(spec.seconds);
-    let ((before, after), mut outcomes) =
-        under_load(std::slice::from_mut(&mut cluster), load, stop, progress, |watch| {
+    let loads = load.parts(generators.map_or(1, usize::from));
+    let ((before, after), outcomes) =
+        under_loads(std::slice::from_mut(&mut cluster), &loads, stop, progress, |watch| {
             // Each key is written first.
             watch.until_answered(
                 keys.map_or(0, |keys| u64::from(keys.share(clients).count) * clients as u64),
@@ -96,7 +97,7 @@ pub fn measure(spec: &RunSpec, stop: &Stop, progress: &mut Progress) -> Result<M
             watch.until(length)?;
             Ok((before, Sample::take(watch)?))
         })?;
-    let outcome = outcomes.remove(0);
+    let outcome = outcomes.into_iter().reduce(Outcome::join).expect("there is a generator");
     check_backend(spec.backend, &after.statuses)?;
 
     let mut problems = outcome.error_samples;

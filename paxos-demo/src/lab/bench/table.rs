@@ -22,7 +22,7 @@ pub fn one_line(run: &Run) -> String {
 }
 
 /// Columns of [`comparison`]. One in which nothing is said is left out.
-const COLUMNS: [&str; 30] = [
+const COLUMNS: [&str; 31] = [
     "replicas",
     "clients",
     "batch",
@@ -36,6 +36,7 @@ const COLUMNS: [&str; 30] = [
     "leases",
     "kernel reads",
     "sent",
+    "generators",
     "backend",
     "requests/s",
     "p50 us",
@@ -108,6 +109,7 @@ fn row(report: &Report, series: &Series<'_>, settings: &[Setting]) -> Vec<String
         unless_all(|s| !s.no_leases, if no_leases { "off" } else { "on" }.to_owned()),
         unless_all(|s| !s.no_kernel_reads, if no_kernel_reads { "off" } else { "on" }.to_owned()),
         unless_all(|s| !s.apart, if apart { "apart" } else { "joined" }.to_owned()),
+        setting.generators.map_or_else(String::new, |count| count.to_string()),
         series.name(),
         of(|r| r.throughput_rps, grouped),
         of(|r| r.latency_us.p50, short),

@@ -24,14 +24,26 @@ pub fn under_load<T>(
     progress: &mut Progress,
     watch: impl FnOnce(&mut Watch<'_>) -> Result<T, BenchError>,
 ) -> Result<(T, Vec<Outcome>), BenchError> {
-    let site = |cluster: &Cluster| Ok((cluster.client_socket()?, cluster.group()));
-    let sites = clusters.iter().map(site).collect::<Result<Vec<_>, ClusterError>>()?;
+    under_loads(clusters, &[load], stop, progress, watch)
+}
+
+/// The same with a generator for each of the `loads` at each group.
+pub(super) fn under_loads<T>(
+    clusters: &mut [Cluster],
+    loads: &[Load],
+    stop: &Stop,
+    progress: &mut Progress,
+    watch: impl FnOnce(&mut Watch<'_>) -> Result<T, BenchError>,
+) -> Result<(T, Vec<Outcome>), BenchError> {
+    let site = |(cluster, load): (&Cluster, &Load)| Ok((cluster.client_socket()?, cluster.group(), *load));
+    let pairs = clusters.iter().flat_map(|cluster| loads.iter().map(move |load| (cluster, load)));
+    let sites = pairs.map(site).collect::<Result<Vec<_>, ClusterError>>()?;
     let controls: Vec<Control> = sites.iter().map(|_| Control::default()).collect();
     std::thread::scope(|scope| {
         let generators: Vec<_> = sites
             .into_iter()
             .zip(&controls)
-            .map(|((socket, group), control)| {
+            .map(|((socket, group, load), control)| {
                 scope.spawn(move || workload::run(socket, &group, load, control))
             })
             .collect();

@@ -9,6 +9,7 @@ fn setting() -> Setting {
         no_leases: false,
         no_kernel_reads: false,
         apart: false,
+        generators: None,
         replicas: 5,
         clients: 16,
         rate_rps: None,

@@ -6,6 +6,7 @@ use std::ops::Range;
 use std::os::fd::AsRawFd;
 use std::time::Duration;
 
+use super::Look;
 use crate::store::client::is_passing;
 
 /// Datagrams of one system call at most, and of one piece that the stack cuts apart.
@@ -76,6 +77,21 @@ impl BatchSocket {
     /// Waits for at least one datagram and takes those that are there; 0 if none came within the read
     /// timeout or the peer's port is closed.
     pub fn receive(&mut self) -> io::Result<usize> {
+        self.receive_with(libc::MSG_WAITFORONE)
+    }
+
+    /// The same, but it [looks](Look) for a while before it sleeps.
+    pub fn look_and_receive(&mut self) -> io::Result<usize> {
+        let mut look = None;
+        while self.receive_with(libc::MSG_DONTWAIT)? == 0 {
+            if !look.get_or_insert_with(Look::begin).goes_on() {
+                return self.receive();
+            }
+        }
+        Ok(self.datagrams.len())
+    }
+
+    fn receive_with(&mut self, flags: libc::c_int) -> io::Result<usize> {
         self.vectors.clear();
         self.vectors.extend(
             self.buffer
@@ -96,7 +112,7 @@ impl BatchSocket {
                 self.socket.as_raw_fd(),
                 self.headers.as_mut_ptr(),
                 self.headers.len() as libc::c_uint,
-                libc::MSG_WAITFORONE,
+                flags,
                 std::ptr::null_mut(),
             )
         };

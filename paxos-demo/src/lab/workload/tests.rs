@@ -319,3 +319,16 @@ fn generator_speed() {
         eprintln!("{clients} clients: {ns} ns of CPU a request, sockets included");
     }
 }
+
+#[test]
+fn generators_share_sessions_rate_and_keys() {
+    let keys = Some(Keys { count: 50, skew: Skew::Uniform });
+    let load = Load { rate: Some(1000.0), keys, ..Load::closed(5, 8) };
+    let parts = |generators| {
+        let told = |part: &Load| (part.clients, part.rate.unwrap(), part.keys.unwrap().count);
+        load.parts(generators).iter().map(told).collect::<Vec<_>>()
+    };
+    assert_eq!(parts(1), [(5, 1000.0, 50)]);
+    assert_eq!(parts(2), [(3, 600.0, 30), (2, 400.0, 20)]);
+    assert_eq!(parts(9), [(1, 200.0, 10); 5]);
+}

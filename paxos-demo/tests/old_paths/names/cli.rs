@@ -38,6 +38,7 @@ pub fn names() {
         read_leases: Vec::new(),
         kernel_reads: Vec::new(),
         apart: false,
+        generators: 1,
         mtu: Vec::new(),
         keys: Vec::new(),
         skew: Vec::new(),

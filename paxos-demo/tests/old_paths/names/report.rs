@@ -113,6 +113,7 @@ pub fn names() {
         no_leases: false,
         no_kernel_reads: false,
         apart: false,
+        generators: None,
         mtu: None,
         keys: None,
         replicas,

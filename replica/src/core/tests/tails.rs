@@ -105,6 +105,18 @@ fn who_is_behind_sends_reads_to_the_leader_for_a_while() {
 }
 
 #[test]
+fn reads_wait_longer_where_commits_are_told_later() {
+    let mut replica = reader(1, 3);
+    replica.config.commit_notice_delay_ns = 10 * MS;
+    read(&mut replica, 0, 8);
+    tell(&mut replica, 1, &[(1, 0), (2, 50)]);
+    for (ms, sent_on) in [(79, 0), (80, 1)] {
+        replica.on_tick(ms * MS);
+        assert_eq!(statuses(&drain(&mut replica)).len(), sent_on);
+    }
+}
+
+#[test]
 fn what_expires_or_is_long_or_writes_is_the_leaders() {
     let mut replica = reader(1, 3);
     let mut fleeting = Vec::new();

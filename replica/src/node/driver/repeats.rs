@@ -3,6 +3,7 @@
 use super::Driver;
 use crate::core::Asked;
 use crate::machine::{Changes, StateMachine};
+use electrode::endpoint::Rests;
 
 /// What the kernel was told last.
 #[derive(Debug, Default)]
@@ -13,15 +14,26 @@ pub(super) struct Told {
     changes: Changes,
     /// When anybody asked last.
     asked_at: u64,
+    /// Whether that was a leader's.
+    leads: bool,
 }
 
 /// Answers are forgotten when nobody has asked anything for so long: keeping them right costs each write a little.
 const IDLE_NS: u64 = 10_000_000_000;
+/// A follower's kernel tells writers who leads for so long after its process did: that may know better by then.
+const REFERS_NS: u64 = 100_000_000;
 
 impl<M: StateMachine> Driver<M> {
     /// Tells the kernel what has changed, before anybody else is told; then what was asked, and until when nobody else can lead.
     pub(super) fn renew_answers(&mut self) {
         let Self { endpoint, replica, slept, told, way, .. } = self;
+        if let Some((Asked { by, message }, answer)) = replica.take_referral()
+            && let Some(mut answers) = endpoint.answers()
+        {
+            answers.admit(by);
+            answers.keep(&message, &answer, Rests { on: 0, until: None });
+            answers.allow_until(way.since + REFERS_NS, slept.ns);
+        }
         let times = (replica.lease_until(), replica.service().clock_ms());
         if !replica.config().kernel_answers || times == told.times && !replica.has_news_for_kernel() {
             return;
@@ -30,10 +42,13 @@ impl<M: StateMachine> Driver<M> {
         let Some(mut answers) = endpoint.answers() else { return };
         if !replica.is_leading() {
             // What is told from now on may be told by somebody else, too.
-            answers.allow_until(0, 0);
-            answers.clear();
+            if std::mem::take(&mut told.leads) {
+                answers.allow_until(0, 0);
+                answers.clear();
+            }
             return replica.watch_changes(false);
         }
+        told.leads = true;
         if !answers.is_empty() {
             replica.take_changes(&mut told.changes);
             if told.changes.all || way.since > told.asked_at + IDLE_NS {
