@@ -44,6 +44,13 @@ fn words(bytes: &[u8]) -> impl Iterator<Item = u64> {
     })
 }
 
+/// `about` and `request` of the `elec_ask` that a message begins with, and what follows it.
+fn head(message: &[u8]) -> Option<(u64, u64, &[u8])> {
+    let (head, rest) = message.split_at_checked(ASK_BYTES)?;
+    let mut words = words(head);
+    Some((words.next()?, words.last()?, rest))
+}
+
 /// What tells a question from others.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Question(Vec<u64>);
@@ -51,17 +58,14 @@ pub struct Question(Vec<u64>);
 impl Question {
     /// That of a message, if it may be answered so: the first copy of a question. An answer to that may have found no way.
     pub fn of(message: &[u8]) -> Option<Self> {
-        let (head, question) = message.split_at_checked(ASK_BYTES)?;
-        let [about, _, request] = words(head).collect::<Vec<_>>()[..] else { return None };
+        let (about, request, question) = head(message)?;
         let may = question.len() <= QUESTION_BYTES_MAX && request >> 62 == MARK && about >> 32 & 0xffff <= 1;
         may.then(|| Self(std::iter::once(about & ABOUT).chain(words(question)).collect()))
     }
 
     /// That of the first copy of a write at a follower, which is the same for all of one kind: who leads?
     pub fn of_write(message: &[u8]) -> Option<Self> {
-        let [about, _, request] = words(message.get(..ASK_BYTES)?).collect::<Vec<_>>()[..] else {
-            return None;
-        };
+        let (about, request, _) = head(message)?;
         (request >> 62 == 0 && about >> 32 & 0xffff == 1).then(|| Self(vec![about & 0xffff | 1 << 63]))
     }
 
@@ -127,7 +131,7 @@ pub struct Row<'a>(&'a [u8]);
 impl<'a> Row<'a> {
     /// That of a message, if it says that it is one.
     pub fn of(message: &'a [u8]) -> Option<Self> {
-        (u64::from(*message.get(ASK_BYTES - 1)?) >> 6 == ROW_MARK).then_some(Self(message))
+        (head(message)?.1 >> 62 == ROW_MARK).then_some(Self(message))
     }
 
     /// What begins with an `elec_ask` at this offset, filled up to whole words.

@@ -97,25 +97,24 @@ impl Answers<'_> {
     }
 
     /// Keeps the answer to a question. Of those that have no other place one makes room that nobody has asked for since it was looked
-    /// at last; if there is none, the next one will.
-    pub fn keep(&mut self, asked: &[u8], told: &[u8], rests: Rests) {
-        let Some(question) = Question::of_any(asked) else { return };
-        let Some(answer) = Answer::new(self.memory.seed(), &question, told) else { return };
+    /// at last; if there is none, the next one will. Whether the table was too crowded to give it a place of its own or a free one.
+    pub fn keep(&mut self, asked: &[u8], told: &[u8], rests: Rests) -> bool {
+        let Some(question) = Question::of_any(asked) else { return false };
+        let Some(answer) = Answer::new(self.memory.seed(), &question, told) else { return false };
         self.table.make_room(self.memory.places());
         let both = places(answer.hash, self.memory.places());
         let holds = |place: &u32| {
             let kept = &self.table.kept[*place as usize];
             kept.as_ref().is_some_and(|kept| Question::of_any(&kept.asked).as_ref() == Some(&question))
         };
-        let place = both
-            .into_iter()
-            .find(holds)
-            .or_else(|| both.into_iter().find(|place| self.table.kept[*place as usize].is_none()))
-            .or_else(|| both.into_iter().find(|place| !self.memory.take_used(*place)));
-        let Some(place) = place else { return };
-        self.table.forget(place);
-        self.memory.write(place, &answer);
-        self.table.insert(place, Kept { asked: asked.to_vec(), rests });
+        let is_free = |place: &u32| self.table.kept[*place as usize].is_none();
+        let easy = both.into_iter().find(holds).or_else(|| both.into_iter().find(is_free));
+        if let Some(place) = easy.or_else(|| both.into_iter().find(|place| !self.memory.take_used(*place))) {
+            self.table.forget(place);
+            self.memory.write(place, &answer);
+            self.table.insert(place, Kept { asked: asked.to_vec(), rests });
+        }
+        easy.is_none()
     }
 
     /// What has this number has changed: answers that rest on it and were asked for since they were written are written anew, the

@@ -7,7 +7,7 @@ use super::electorate::CHANGEABLE;
 use super::fitting;
 use super::lease::Lease;
 use super::reads::Read;
-use super::repeats::Asked;
+use super::repeats::Questions;
 use super::resend::Resender;
 use super::{Action, Departure, Intent, NEVER, Replica, ReplicaConfig, Role};
 use crate::core::batcher::{Batcher, Batching};
@@ -51,7 +51,7 @@ pub(super) struct Leader {
     pub(super) reads_at: u64,
     pub(super) lease: Lease,
     /// Questions that were answered, for the kernel to know.
-    pub(super) asked: Vec<Asked>,
+    pub(super) questions: Questions,
     /// Requests that arrive in parts.
     pub(super) assemblies: Assemblies,
     /// Results that leave in parts.
@@ -94,7 +94,7 @@ impl Leader {
             reads_bytes: 0,
             reads_at: NEVER,
             lease: Lease::default(),
-            asked: Vec::new(),
+            questions: Questions::default(),
             assemblies: Assemblies::default(),
             results: Results::default(),
             rounds: VecDeque::new(),

@@ -6,7 +6,6 @@
 //! that does nothing. An ack of anything sent earlier proves nothing.
 
 use super::fitting;
-use super::repeats::Asked;
 use super::{Action, NEVER, Replica, Role, Warning};
 use crate::core::large::RESULT_BYTES_MAX;
 use crate::machine::{StateMachine, Verb};
@@ -146,7 +145,7 @@ impl<M: StateMachine> Replica<M> {
             };
             let Read { to, client, request, command, .. } = read;
             if self.config.kernel_answers && status == ReplyStatus::Ok {
-                leader.asked.extend(Asked::new(to, client, request, &command));
+                leader.questions.note(self.now, to, client, request, &command);
             }
             let (leader, view) = (self.config.me, self.view);
             let reply = ClientReply { status, leader, view, client, request, attempt: 0, result };

@@ -9,6 +9,35 @@ use crate::wire::message::{ClientReply, ClientRequest, Packet, READ, ReplyStatus
 use electrode::endpoint::Rests;
 use std::net::SocketAddr;
 
+/// When so many questions found no free place in the kernel's table, it hears of no more in that period. To keep an answer costs as much as
+/// to give it, in vain where there are far more keys than places; and what is asked often is soon among those that it hears of.
+const CROWDED_MAX: u32 = 16;
+const PERIOD_NS: u64 = 1_000_000;
+
+/// Questions of which the kernel has yet to hear.
+#[derive(Debug, Default)]
+pub(super) struct Questions {
+    asked: Vec<Asked>,
+    /// How many more may find no place in this period, and when it ends.
+    room: u32,
+    until: u64,
+}
+
+impl Questions {
+    /// This one was answered.
+    pub(super) fn note(&mut self, now: u64, by: SocketAddr, client: u64, request: u64, command: &[u8]) {
+        if now >= self.until {
+            (self.room, self.until) = (CROWDED_MAX, now + PERIOD_NS);
+        }
+        // Whoever is in this process has no address, and does not ask the kernel.
+        if self.room > 0 && by.port() != 0 {
+            let mut message = Vec::new();
+            let encoded = ClientRequest { client, request, attempt: 0, command }.encode(&mut message);
+            self.asked.extend(encoded.ok().map(|()| Asked { by, message }));
+        }
+    }
+}
+
 /// A question that was answered here.
 #[derive(Debug)]
 pub struct Asked {
@@ -18,22 +47,21 @@ pub struct Asked {
     pub message: Vec<u8>,
 }
 
-impl Asked {
-    /// Whoever is in this process has no address, and does not ask the kernel.
-    pub(super) fn new(by: SocketAddr, client: u64, request: u64, command: &[u8]) -> Option<Self> {
-        if by.port() == 0 {
-            return None;
-        }
-        let mut message = Vec::new();
-        ClientRequest { client, request, attempt: 0, command }.encode(&mut message).ok()?;
-        Some(Self { by, message })
-    }
-}
-
 impl<M: StateMachine> Replica<M> {
     /// Questions that were answered since this was called last.
     pub fn take_questions(&mut self) -> Vec<Asked> {
-        if let Role::Leader(leader) = &mut self.role { std::mem::take(&mut leader.asked) } else { Vec::new() }
+        if let Role::Leader(leader) = &mut self.role {
+            std::mem::take(&mut leader.questions.asked)
+        } else {
+            Vec::new()
+        }
+    }
+
+    /// One of them found no free place in the kernel's table. Whether to go on with the others.
+    pub fn on_crowded(&mut self) -> bool {
+        let Role::Leader(leader) = &mut self.role else { return false };
+        leader.questions.room = leader.questions.room.saturating_sub(1);
+        leader.questions.room > 0
     }
 
     /// Appends the message that answers a question by the state of this moment, and tells what it rests on; `None` if the question has
@@ -89,7 +117,8 @@ impl<M: StateMachine> Replica<M> {
 
     /// Whether anything was asked, or has changed, since the kernel was told of it.
     pub fn has_news_for_kernel(&self) -> bool {
-        self.service.has_changed() || matches!(&self.role, Role::Leader(leader) if !leader.asked.is_empty())
+        self.service.has_changed()
+            || matches!(&self.role, Role::Leader(leader) if !leader.questions.asked.is_empty())
     }
 
     /// The kernel answers by the lease: it is to go on.

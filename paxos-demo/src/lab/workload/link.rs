@@ -6,20 +6,24 @@ use std::time::{Duration, Instant};
 
 use electrode::abi::HEADER_BYTES;
 use electrode_replica::client::rows::Rows;
-use electrode_replica::wire::message::{ClientReply, Packet};
+use electrode_replica::wire::message::{ClientReply, Packet, TAG_ROW_REPLY};
 
 use super::Load;
 use super::batch_socket::BatchSocket;
 use crate::store::session::Group;
 
-/// A kernel answers nothing that comes joined: so often a request leaves alone, to find out whether it would.
-const ALONE_EVERY: Duration = Duration::from_millis(10);
+/// A kernel answers nothing that comes joined: so often a request leaves alone, or rows do, to find out whether it would.
+const TRY_EVERY: Duration = Duration::from_millis(10);
+/// Joined requests are cheaper than rows that the process answers: after so many of those in a row there are none until the next try.
+const VAIN_MAX: usize = 16;
 
 pub(super) struct Link {
     pub socket: BatchSocket,
-    /// Only where reads are what is measured.
+    /// Only where the reads of several sessions are what is measured.
     rows: Option<Rows>,
-    alone_at: Instant,
+    try_at: Instant,
+    /// Rows that may still leave without an answer of the kernel.
+    credit: usize,
     /// Datagrams of rows back to back, and where each ends.
     datagrams: Vec<u8>,
     ends: Vec<usize>,
@@ -33,8 +37,10 @@ impl Link {
         let socket = BatchSocket::new(socket, load.clients);
         Ok(Self {
             socket: if load.apart { socket.apart() } else { socket },
-            rows: (load.reads.is_some_and(|percent| percent > 0) && !load.apart).then(Rows::default),
-            alone_at: Instant::now(),
+            rows: (load.reads.is_some_and(|percent| percent > 0) && !load.apart && load.clients > 1)
+                .then(Rows::default),
+            try_at: Instant::now(),
+            credit: 0,
             datagrams: Vec::new(),
             ends: Vec::new(),
         })
@@ -49,11 +55,16 @@ impl Link {
     ) -> io::Result<()> {
         let Some(rows) = &mut self.rows else { return self.socket.send(packets) };
         let now = Instant::now();
-        if now >= self.alone_at && !rows.are_for(member, now) {
-            self.alone_at = now + ALONE_EVERY;
-            let mut packets: Vec<_> = packets.collect();
-            self.socket.send(packets.pop().into_iter())?;
-            return self.socket.send(packets.into_iter());
+        if now >= self.try_at {
+            (self.try_at, self.credit) = (now + TRY_EVERY, self.credit.max(1));
+            if !rows.are_for(member, now) {
+                let mut packets: Vec<_> = packets.collect();
+                self.socket.send(packets.pop().into_iter())?;
+                return self.socket.send(packets.into_iter());
+            }
+        }
+        if self.credit == 0 {
+            return self.socket.send(packets);
         }
         self.socket.send(packets.filter(|packet| !rows.keep(member, &packet[HEADER_BYTES..], now)))?;
         self.datagrams.clear();
@@ -62,6 +73,7 @@ impl Link {
             self.datagrams.extend_from_slice(datagram);
             self.ends.push(self.datagrams.len());
         });
+        self.credit = self.credit.saturating_sub(self.ends.len());
         let mut start = 0;
         self.socket.send_apart(
             self.ends.iter().map(|end| &self.datagrams[std::mem::replace(&mut start, *end)..*end]),
@@ -72,6 +84,9 @@ impl Link {
     pub fn replies(&mut self, group: &Group, i: usize, now: Instant, mut take: impl FnMut(&ClientReply<'_>)) {
         let datagram = self.socket.datagram(i);
         let Some(rows) = &mut self.rows else { return group.parse_reply(datagram).iter().for_each(take) };
+        if datagram.get(HEADER_BYTES) == Some(&TAG_ROW_REPLY) {
+            self.credit = VAIN_MAX;
+        }
         rows.receive(group, datagram, now, |packet| {
             if let Packet::Reply(reply) = packet {
                 take(reply);

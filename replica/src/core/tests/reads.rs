@@ -292,3 +292,17 @@ fn the_kernel_gets_no_answer_that_is_too_long() {
         assert_eq!(answer.ends_with(value.as_bytes()), fits);
     }
 }
+
+/// Among far more keys than it has places, keeping every answer would take a third of a leader's time.
+#[test]
+fn a_crowded_table_hears_of_few_questions() {
+    let mut replica = leading_with(ReplicaConfig { kernel_answers: true, ..config(0, 3) });
+    for (now, heard, crowded) in [(0, 30, 15), (1, 30, 1), (MS - 1, 0, 0), (MS, 30, 0)] {
+        (1..=30).for_each(|client| ask(&mut replica, now, client, READ | (now + 1), &get()));
+        drain(&mut replica);
+        replica.on_quorum(now, replica.log().last_op());
+        drain(&mut replica);
+        assert_eq!(replica.take_questions().len(), heard);
+        assert!((0..crowded).all(|_| replica.on_crowded() == (now == 0)));
+    }
+}

@@ -64,8 +64,10 @@ impl<M: StateMachine> Driver<M> {
             told.asked_at = way.since;
             answers.admit(by);
             let mut answer = Vec::new();
-            if let Some(rests) = replica.repeat(&message, &mut answer) {
-                answers.keep(&message, &answer, rests);
+            let rests = replica.repeat(&message, &mut answer);
+            let is_crowded = rests.is_some_and(|rests| answers.keep(&message, &answer, rests));
+            if is_crowded && !replica.on_crowded() {
+                break;
             }
         }
         // What ends while the kernel may answer is left to the process.
