@@ -38,7 +38,7 @@ pub struct BenchArgs {
     /// Of a hundred requests so many read, the others write: one or several of 0 to 100. Without: one in eight reads.
     #[arg(long, value_name = "PERCENT", value_delimiter = ',', value_parser = clap::value_parser!(u8).range(0..=100))]
     pub reads: Vec<u8>,
-    /// Keys of all clients together, each written before the measuring begins. Without: four for each client, in turns.
+    /// Keys of all clients together (each has its own, so as many more as make equal shares), each written before the measuring begins. Without: four for each client, in turns.
     #[arg(long, value_delimiter = ',', value_parser = clap::value_parser!(u32).range(1..=2_000_000))]
     pub keys: Vec<u32>,
     /// How often each of a client's keys is asked for: uniform, zipf or both.
@@ -54,7 +54,7 @@ pub struct BenchArgs {
     /// travels as one, which is cheaper.
     #[arg(long)]
     pub apart: bool,
-    /// Threads that share the clients, each with a socket of its own. What a kernel answers on this machine is the work of whoever asks.
+    /// Threads that share the clients, each with a socket of its own and at least one client. What a kernel answers on this machine is the work of whoever asks.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=64))]
     pub generators: u8,
     /// What an acknowledgement promises: memory, process, disk or several of them.

@@ -127,7 +127,9 @@ impl<M: StateMachine> Replica<M> {
             while gift.owed.start < upto {
                 let offset = gift.owed.start;
                 let Some(bytes) = stream.portion(offset, chunk_bytes.min(upto - offset) as usize) else {
-                    gift.moved_at = now;
+                    if offset >= stream.begin() {
+                        gift.moved_at = now;
+                    }
                     break;
                 };
                 gift.owed.start += bytes.len() as u64;

@@ -333,3 +333,13 @@ fn a_snapshot_that_was_left_unread_is_not_kept_by_repairs() {
     replica.on_tick(10_000 * MS);
     assert_eq!(replica.donor.keeps_after(), None);
 }
+
+#[test]
+fn who_asks_for_what_is_forgotten_waits_for_no_writer() {
+    let (mut replica, _parts) = giving();
+    replica.donor.gifts[0].bytes = Some(SnapshotStream::as_read(&vec![7; 8 << 20].into()));
+    for (ms, offset) in [(0, 5 << 20), (1, 1), (2000, 1)] {
+        from(&mut replica, ms * MS, 1, PeerMessage::GetSnapshot { op: op(1), offset });
+    }
+    assert!(replica.donor.gifts[0].is_stalled(3001 * MS));
+}
