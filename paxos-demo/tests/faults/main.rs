@@ -3,7 +3,7 @@
 //! was answered must be there when it is over.
 //!
 //! `ELECTRODE_FAULTS_SECONDS` is how long each run makes trouble, `ELECTRODE_FAULTS_SEED` what kind: the seed
-//! decides what goes wrong and when, the machine decides the rest. `ELECTRODE_FAULTS_CLIENTS` make more operations in that time.
+//! decides what goes wrong and when, the machine decides the rest.
 
 #![cfg(feature = "ebpf")]
 
@@ -145,8 +145,7 @@ fn run(spec: Spec, kinds: &'static [Trouble], first: impl FnOnce(&mut Site)) {
     let _alone = alone();
     let seed = seed();
     let mut site = Site::start(spec);
-    let clients = number("ELECTRODE_FAULTS_CLIENTS", 24) as usize;
-    let recorder = record(&site, clients, Duration::from_millis(2), seed);
+    let recorder = record(&site, 24, Duration::from_millis(2), seed);
     first(&mut site);
     Nemesis::new(kinds, seed).rage(&mut site, seconds());
     judge(site, recorder);
