@@ -72,7 +72,7 @@ __noinline int elec_is_answer(__u32 place, __u32 at, __u32 words, __u64 hash)
 
 	if (!scratch || !a)
 		return 0;
-	s = scratch->asked + elec_between(0, at, ELEC_ROW_WORDS);
+	s = scratch->asked + (at & ELEC_ROW_MASK);
 	if (!*(volatile __u32 *)&a->bytes || *(volatile __u64 *)&a->hash != hash ||
 	    *(volatile __u64 *)&a->words[0] != (s[0] & ELEC_ASK_ABOUT))
 		return 0;
@@ -98,7 +98,7 @@ __noinline int elec_copy_answer(__u32 place, __u32 from, __u32 to, __u32 room)
 	__u32 bytes, words;
 	__u64 *s;
 
-	if (!scratch || !a)
+	if (!scratch || !a || from > 1 + ELEC_QUESTION_WORDS)
 		return 0;
 	bytes = *(volatile __u32 *)&a->bytes;
 	if (bytes < ELEC_TOLD_WORDS * 8 || bytes > ELEC_ANSWER_WORDS * 8)
@@ -106,8 +106,8 @@ __noinline int elec_copy_answer(__u32 place, __u32 from, __u32 to, __u32 room)
 	words = (bytes + 7) / 8 - ELEC_TOLD_WORDS;
 	if (to + 1 + words > room)
 		return 0;
-	told = a->words + elec_between(0, from, 1 + ELEC_QUESTION_WORDS);
-	s = (__u64 *)scratch->payload + elec_between(0, to, ELEC_ROW_WORDS);
+	told = a->words + from;
+	s = (__u64 *)scratch->payload + (to & ELEC_ROW_MASK);
 	s[0] = told[0];
 	((struct elec_told *)scratch->payload)->view = told[1];
 	for (__u32 i = 0; i < ELEC_ANSWER_WORDS - ELEC_TOLD_WORDS; i++) {
@@ -126,7 +126,7 @@ __noinline __u64 elec_hash_question(__u32 at, __u32 words)
 
 	if (!scratch)
 		return 0;
-	s = scratch->asked + elec_between(0, at, ELEC_ROW_WORDS);
+	s = scratch->asked + (at & ELEC_ROW_MASK);
 	hash = elec_mix(elec_params.answer_seed, s[0] & ELEC_ASK_ABOUT);
 	for (__u32 i = ELEC_ASK_WORDS; i < ELEC_ASK_WORDS + ELEC_QUESTION_WORDS; i++) {
 		if (i >= words)
@@ -148,7 +148,7 @@ __noinline int elec_find_answer(__u32 at, __u32 words, __u32 to, __u32 room)
 
 	if (!scratch || words > ELEC_ASK_WORDS + ELEC_QUESTION_WORDS)
 		return 0;
-	ask = (struct elec_ask *)(scratch->asked + elec_between(0, at, ELEC_ROW_WORDS));
+	ask = (struct elec_ask *)(scratch->asked + (at & ELEC_ROW_MASK));
 	if (ask->request >> 62 != ELEC_ASK_MARK || ELEC_ASK_COPY(ask->about) > 1)
 		return 0;
 	hash = elec_hash_question(at, words);
@@ -187,7 +187,7 @@ __noinline int elec_find_answers(__u32 room)
 	if (end > room)
 		return 0;
 	for (int i = 0; i < ELEC_ROW_WORDS / ELEC_ASK_WORDS; i++) {
-		__u64 about = scratch->asked[elec_between(0, at, ELEC_ROW_WORDS)];
+		__u64 about = scratch->asked[at & ELEC_ROW_MASK];
 		__u32 words = ELEC_ASK_WORDS + (ELEC_ASK_BYTES(about) + 7) / 8, bytes;
 
 		if (at + words > end)

@@ -127,10 +127,14 @@ struct {
 #define ELEC_SUM_BYTES 512 /* bpf_csum_diff takes no more on 6.1 */
 #define ELEC_SUM_PARTS ((ELEC_JUMBO_BYTES_MAX + ELEC_SUM_BYTES - 1) / ELEC_SUM_BYTES)
 
+/* Bounds the number of a word in a row without a branch: in a loop each would multiply the verifier's work. */
+#define ELEC_ROW_MASK 0xff
+_Static_assert(ELEC_ROW_WORDS <= ELEC_ROW_MASK, "every word of a row");
+
 struct elec_scratch {
 	__u8 payload[ELEC_SUM_PARTS * ELEC_SUM_BYTES];
 	/* A client's questions, while the payload becomes their answers; a question may be sought behind the last word. */
-	__u64 asked[ELEC_ROW_WORDS + ELEC_ASK_WORDS + ELEC_QUESTION_WORDS];
+	__u64 asked[ELEC_ROW_MASK + ELEC_ASK_WORDS + ELEC_QUESTION_WORDS];
 } __attribute__((aligned(8)));
 
 struct {
