@@ -168,13 +168,15 @@ fn all_of_it_at_once_loses_and_copies_what_is_counted() {
     let (fabric, sockets) = site(2, Family::V4);
     let faults = fabric.faults().unwrap();
     faults.set_delay(Duration::ZERO..=Duration::from_millis(2));
-    let before = faults.counts().unwrap();
     only(&faults, 0, 1, LinkFaults { loss: 0.2, duplication: 0.2, delay: 0.3, cut: false });
-    (0..100).for_each(|number| send(&fabric, &sockets, 0, 1, number));
-    let counts = faults.counts().unwrap();
-    let expected = 100 - (counts.lost - before.lost) + (counts.duplicated - before.duplicated);
-    for _ in 0..expected {
-        receive(&sockets[1]);
+    // In parts that a socket's buffer holds.
+    for _ in 0..5 {
+        let before = faults.counts().unwrap();
+        (0..20).for_each(|number| send(&fabric, &sockets, 0, 1, number));
+        let counts = faults.counts().unwrap();
+        for _ in 0..20 + (counts.duplicated - before.duplicated) - (counts.lost - before.lost) {
+            receive(&sockets[1]);
+        }
     }
     // Nothing of it is left over.
     faults.heal().unwrap();
