@@ -447,15 +447,28 @@ impl<M: StateMachine> Replica<M> {
     }
 
     pub(super) fn answer(&mut self, to: SocketAddr, request: ClientRequest<'_>, status: ReplyStatus) {
+        let mut places = Vec::new();
+        let reply = self.refusal(request, status, &mut places);
+        self.outbox.reply(to, &reply);
+    }
+
+    /// Its words; `places` is room for where the members are.
+    pub(super) fn refusal<'a>(
+        &self,
+        request: ClientRequest<'_>,
+        status: ReplyStatus,
+        places: &'a mut Vec<u8>,
+    ) -> ClientReply<'a> {
         let ClientRequest { client, request, attempt, .. } = request;
-        let (leader, view) = (self.leader(), self.view);
-        let places = if status == ReplyStatus::NotLeader { self.places().for_clients() } else { Vec::new() };
-        let result = if status == ReplyStatus::TryAgain {
-            self.why_not_now()
-        } else {
-            fitting(&places, self.config.part_bytes_max())
+        let result = match status {
+            ReplyStatus::TryAgain => self.why_not_now(),
+            ReplyStatus::NotLeader => {
+                *places = self.places().for_clients();
+                fitting(places, self.config.part_bytes_max())
+            }
+            _ => &[],
         };
-        self.outbox.reply(to, &ClientReply { status, leader, view, client, request, attempt, result });
+        ClientReply { status, leader: self.leader(), view: self.view, client, request, attempt, result }
     }
 
     /// Why a request is to be tried again.

@@ -3,7 +3,7 @@
 //! The kernel's table is the driver's. Here is what it needs to keep it right: questions worth keeping, the message that answers one
 //! now, and whatever a command changed. A follower's kernel repeats one answer, to writes: who leads.
 
-use super::{Replica, Role, fitting};
+use super::{Replica, Role};
 use crate::machine::{Changes, StateMachine};
 use crate::wire::message::{ClientReply, ClientRequest, Packet, READ, ReplyStatus, part_bytes_max};
 use electrode::endpoint::Rests;
@@ -96,12 +96,9 @@ impl<M: StateMachine> Replica<M> {
     pub fn take_referral(&mut self) -> Option<(Asked, Vec<u8>)> {
         let Role::Follower(follower) = &mut self.role else { return None };
         let (by, mut message, mut answer) = (follower.referred.take()?, Vec::new(), Vec::new());
-        let (client, request, attempt) = (0, 0, 1);
-        ClientRequest { client, request, attempt, command: &[] }.encode(&mut message).ok()?;
-        let (status, leader, view) = (ReplyStatus::NotLeader, self.leader(), self.view);
-        let places = self.places().for_clients();
-        let result = fitting(&places, self.config.part_bytes_max());
-        ClientReply { status, leader, view, client, request, attempt, result }.encode(&mut answer);
+        let write = ClientRequest { client: 0, request: 0, attempt: 1, command: &[] };
+        write.encode(&mut message).ok()?;
+        self.refusal(write, ReplyStatus::NotLeader, &mut Vec::new()).encode(&mut answer);
         Some((Asked { by, message }, answer))
     }
 
