@@ -95,6 +95,7 @@ impl System {
                 reads: None,
                 no_leases: false,
                 no_kernel_reads: false,
+                two_threads: false,
                 apart: false,
                 generators: None,
                 replicas: shape.replicas,

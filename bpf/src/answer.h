@@ -270,7 +270,7 @@ static __always_inline int elec_answer(void *ctx, bool xdp, struct elec_frame *f
 	if (!scratch || elec_read(ctx, xdp, payload, scratch->asked, sizeof(struct elec_ask)) ||
 	    !elec_is_for_table((struct elec_ask *)scratch->asked, state == ELEC_STATE_LEAD))
 		return ELEC_PASS_MESSAGE;
-	if (!elec_is_known(f, now) || !elec_checksum_ok(ctx, xdp, f))
+	if (!elec_is_known(f, now) || elec_admit_checksum(ctx, xdp, f) >= 0)
 		return ELEC_PASS_MESSAGE;
 	if (n > sizeof(struct elec_ask)) {
 		__u32 rest = elec_between(1, n - sizeof(struct elec_ask), ELEC_ROW_WORDS * 8 - sizeof(struct elec_ask));

@@ -154,7 +154,7 @@ static __always_inline int elec_admit_tag(void *ctx, bool xdp, struct elec_frame
 			return ELEC_DROP_TAG;
 		n = elec_between(1, n, ELEC_JUMBO_BYTES_MAX);
 		*(__u64 *)(scratch->payload + (n & ~7u)) = 0;
-		if (elec_read(ctx, xdp, elec_l4_off() + ELEC_L4_BYTES, scratch->payload, n))
+		if (elec_read(ctx, xdp, f->payload_at, scratch->payload, n))
 			return ELEC_DROP_TAG;
 	}
 	if (elec_make_tag(h, &f->seal) || f->seal.tag != h->auth_tag)

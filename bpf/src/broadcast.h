@@ -48,16 +48,16 @@ struct elec_carrier {
 	__u32 targets; /* who waits for a copy */
 	__u8 kind;
 	__u8 broken; /* it cannot be addressed any more */
-	__u16 pad;
+	__u16 datagrams; /* several in a train, which the device cuts apart */
 };
 
-/* A member that the carrier does not reach is remembered in the round: user space sends again (L6, L7). */
+/* A member that the carrier does not reach is remembered in its first round: user space sends again (L6, L7). */
 static __always_inline void elec_missed(const struct elec_carrier *carrier, __u32 peer, enum elec_verdict why)
 {
 	__u32 index = carrier->last & (elec_params.window - 1);
 	struct elec_round *round = bpf_map_lookup_elem(&elec_rounds, &index);
 
-	elec_count(why);
+	elec_count_many(why, carrier->datagrams);
 	if (carrier->kind == ELEC_KIND_PREPARE && round && round->op == carrier->last &&
 	    round->view == carrier->view)
 		__sync_fetch_and_or(&round->missed, 1u << (peer & 31));
@@ -142,13 +142,13 @@ __noinline int elec_copy(struct __sk_buff *skb, struct elec_carrier *carrier, __
 	}
 	carrier->at = cfg->members[peer];
 	if (!carrier->targets) {
-		elec_count(ELEC_CLONE_SENT);
+		elec_count_many(ELEC_CLONE_SENT, carrier->datagrams);
 		return 1;
 	}
 	if (bpf_clone_redirect(skb, skb->ifindex, 0))
 		elec_missed(carrier, peer, ELEC_CLONE_FAILED);
 	else
-		elec_count(ELEC_CLONE_SENT);
+		elec_count_many(ELEC_CLONE_SENT, carrier->datagrams);
 	return 0;
 }
 
@@ -161,10 +161,11 @@ static __always_inline int elec_broadcast(struct __sk_buff *skb)
 
 	if (!elec_is_carrier(skb))
 		return TC_ACT_UNSPEC;
-	elec_count(ELEC_CARRIER);
-	/* One thread sends carriers, and waits for this: nobody else adds. */
+	carrier.datagrams = skb->gso_segs ?: 1;
+	elec_count_many(ELEC_CARRIER, carrier.datagrams);
+	/* Two threads may send carriers. */
 	if (control)
-		control->carriers++;
+		__sync_fetch_and_add(&control->carriers, carrier.datagrams);
 	if (bpf_skb_load_bytes(skb, elec_l4_off(), &l4, sizeof(l4)) || l4.hdr.magic != ELEC_MAGIC) {
 		elec_count(ELEC_CARRIER_MALFORMED);
 		return TC_ACT_SHOT;

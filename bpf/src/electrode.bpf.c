@@ -7,7 +7,7 @@
  *   elec_rx_tc    TC ingress  } the same logic at two hooks: a follower's     ingress.h
  *   elec_rx_xdp   XDP         } log and ack, a leader's votes and answers
  *
- * Only entry points live here. What the kernel may do, and when, is ruled by F1-F11 and L1-L7; the rule
+ * Only entry points live here. What the kernel may do, and when, is ruled by F1-F12 and L1-L7; the rule
  * stands beside the line that keeps it. One object serves one endpoint; several may share an interface.
  */
 #include "maps.h"
@@ -27,7 +27,7 @@ int elec_tx(struct __sk_buff *skb)
 SEC("tcx/ingress")
 int elec_rx_tc(struct __sk_buff *skb)
 {
-	switch (elec_ingress(skb, false)) {
+	switch (elec_ingress_tc(skb)) {
 	case ELEC_GO_DROP:
 		return TC_ACT_SHOT;
 	case ELEC_GO_REPLY:
@@ -42,7 +42,7 @@ int elec_rx_tc(struct __sk_buff *skb)
 SEC("xdp.frags")
 int elec_rx_xdp(struct xdp_md *xdp)
 {
-	switch (elec_ingress(xdp, true)) {
+	switch (elec_ingress_xdp(xdp)) {
 	case ELEC_GO_DROP:
 		return XDP_DROP;
 	case ELEC_GO_REPLY:

@@ -28,6 +28,14 @@ static __always_inline void elec_note_leader(struct elec_control *c, __u64 gate,
 		elec_ring(commit);
 }
 
+/* F12: the packet can become the ack of its last datagram only. */
+static __always_inline int elec_ack(void *ctx, bool xdp, struct elec_frame *f, int verdict)
+{
+	if (f->behind)
+		return ELEC_DROP_LOGGED;
+	return elec_reply(ctx, xdp, f) ? ELEC_DROP_ACK_FAILED : verdict;
+}
+
 static __always_inline int elec_repeat(void *ctx, bool xdp, struct elec_frame *f, struct elec_control *c,
 				       __u64 gate)
 {
@@ -45,7 +53,7 @@ static __always_inline int elec_repeat(void *ctx, bool xdp, struct elec_frame *f
 	gate ^= elec_load(&c->gate);
 	if (elec_state_of(gate) || elec_epoch_of(gate))
 		return ELEC_PASS_RACED;
-	return elec_reply(ctx, xdp, f) ? ELEC_DROP_ACK_FAILED : ELEC_TX_ACK_REPEATED;
+	return elec_ack(ctx, xdp, f, ELEC_TX_ACK_REPEATED);
 }
 
 /* Lets go of the log without publishing; the state may have changed under us, so only the bit goes. */
@@ -58,7 +66,7 @@ static __always_inline void elec_clear_busy(struct elec_control *c)
 }
 
 /* The payload into its slot; with keys, the very bytes that the tag was made of (F4). */
-static __always_inline long elec_fill(void *ctx, bool xdp, struct elec_slot *slot, __u32 index, __u32 n)
+static __always_inline long elec_fill(void *ctx, bool xdp, __u32 at, struct elec_slot *slot, __u32 index, __u32 n)
 {
 	__u64 bytes = n, most = elec_params.slot_payload_bytes;
 
@@ -66,8 +74,7 @@ static __always_inline long elec_fill(void *ctx, bool xdp, struct elec_slot *slo
 		return elec_fill_from_scratch(index, n);
 	/* The caller has seen that it fits. 6.1 has forgotten by now, and a slot may be shorter than the longest. */
 	asm volatile("if %0 <= %1 goto +1\n\t%0 = %1" : "+r"(bytes) : "r"(most));
-	return elec_read(ctx, xdp, elec_l4_off() + ELEC_L4_BYTES, slot->payload,
-			 elec_between(1, bytes, ELEC_JUMBO_BYTES_MAX));
+	return elec_read(ctx, xdp, at, slot->payload, elec_between(1, bytes, ELEC_JUMBO_BYTES_MAX));
 }
 
 static __always_inline int elec_prepare(void *ctx, bool xdp, struct elec_frame *f, struct elec_control *c,
@@ -106,7 +113,7 @@ static __always_inline int elec_prepare(void *ctx, bool xdp, struct elec_frame *
 		return ELEC_PASS_BUSY;
 
 	/* F7: body and header first, the tail last; nothing is acked that is not there (A1). */
-	if (n && elec_fill(ctx, xdp, slot, index, n)) {
+	if (n && elec_fill(ctx, xdp, f->payload_at, slot, index, n)) {
 		elec_clear_busy(c);
 		return ELEC_PASS_MALFORMED;
 	}
@@ -128,7 +135,7 @@ static __always_inline int elec_prepare(void *ctx, bool xdp, struct elec_frame *
 		elec_ring(h->last);
 	if (elec_params.log_only || h->flags & ELEC_FLAG_ACK_LATER)
 		return ELEC_DROP_LOGGED;
-	return elec_reply(ctx, xdp, f) ? ELEC_DROP_ACK_FAILED : ELEC_TX_ACK;
+	return elec_ack(ctx, xdp, f, ELEC_TX_ACK);
 }
 
 #endif

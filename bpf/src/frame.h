@@ -37,6 +37,10 @@ struct elec_seal {
 struct elec_frame {
 	__u32 bytes; /* of the whole frame */
 	__u32 pseudo; /* folded sum of the UDP pseudo-header */
+	__u32 payload_at; /* in the frame */
+	__u32 carried; /* bytes behind the header: the payload, and what fills it up */
+	__u32 behind; /* datagrams that follow this one in its train (F12) */
+	bool joined; /* the frame holds several datagrams */
 	bool partial; /* UDP checksum is the pseudo-header's alone: a virtual peer left it to the device */
 	struct elec_l3 l3;
 	struct elec_l4 l4;
@@ -110,15 +114,40 @@ static __always_inline bool elec_is_own_mac(struct elec_frame *f, struct elec_co
 	return *(volatile __u64 *)&c->own_mac == (mac | ELEC_MAC_VALID);
 }
 
-/*
- * Reads the headers and decides whether the frame is a whole datagram for this endpoint with a header of
- * ours (F1). Returns -1 if it is, else the verdict.
- */
-static __always_inline int elec_parse(void *ctx, bool xdp, __u32 bytes, struct elec_frame *f)
+/* Whether the header is one of ours, and of this group. Returns -1 if it is, else the verdict. */
+static __always_inline int elec_check_header(struct elec_frame *f)
 {
-	__u32 l4 = elec_l4_off(), ip_bytes, udp_bytes;
+	struct elec_hdr *h = &f->l4.hdr;
+
+	if (h->magic != ELEC_MAGIC || h->version != ELEC_VERSION ||
+	    h->flags & ~(ELEC_FLAG_KEY_1 | (h->kind == ELEC_KIND_PREPARE ? ELEC_FLAG_ACK_LATER | ELEC_FLAG_FILLED : 0)) ||
+	    (h->flags & ELEC_FLAG_FILLED ? h->payload_bytes > f->carried : h->payload_bytes != f->carried) ||
+	    h->kind < ELEC_KIND_PREPARE || h->kind > ELEC_KIND_TAIL)
+		return ELEC_PASS_MALFORMED;
+	if (h->kind == ELEC_KIND_PREPARE &&
+	    (h->first == 0 || h->last < h->first || h->last >> ELEC_OP_BITS || h->commit >> ELEC_OP_BITS))
+		return ELEC_PASS_MALFORMED;
+	if (h->kind != ELEC_KIND_PREPARE && h->kind != ELEC_KIND_MESSAGE &&
+	    (h->payload_bytes || h->last >> ELEC_OP_BITS || h->commit >> ELEC_OP_BITS))
+		return ELEC_PASS_MALFORMED;
+	if (h->kind == ELEC_KIND_COMMIT && h->round_tag >> ELEC_OP_BITS)
+		return ELEC_PASS_MALFORMED;
+	if (h->group != elec_params.group || h->config_hash != elec_params.config_hash)
+		return ELEC_PASS_CONFIG;
+	return -1;
+}
+
+/*
+ * Reads the headers and decides whether the frame holds whole datagrams for this endpoint, of which number `nth` has a
+ * header of ours (F1). Returns -1 if so, else the verdict.
+ */
+static __always_inline int elec_parse(void *ctx, bool xdp, __u32 bytes, __u32 nth, struct elec_frame *f)
+{
+	__u32 l4 = elec_l4_off(), at = l4 + sizeof(struct udphdr), ip_bytes, udp_bytes, length, each;
+	int verdict;
 
 	f->bytes = bytes;
+	f->behind = 0;
 	if (elec_read(ctx, xdp, 0, &f->l3.eth, l4))
 		return ELEC_PASS_FOREIGN;
 
@@ -140,35 +169,34 @@ static __always_inline int elec_parse(void *ctx, bool xdp, __u32 bytes, struct e
 		return ELEC_PASS_FRAMING;
 	if (f->l4.udp.dest != elec_params.port_be)
 		return ELEC_PASS_FOREIGN;
-	/* Several datagrams merged by the receive path look like one with a length of its own. */
-	if (!xdp && ((struct __sk_buff *)ctx)->gso_segs > 1)
-		return ELEC_PASS_FRAMING;
 
 	udp_bytes = bpf_ntohs(f->l4.udp.len);
 	if (f->l4.udp.check == 0 || ETH_HLEN + ip_bytes > bytes || ETH_HLEN + ip_bytes != l4 + udp_bytes)
 		return ELEC_PASS_FRAMING;
-	if (udp_bytes < ELEC_L4_BYTES ||
-	    elec_read(ctx, xdp, l4 + sizeof(struct udphdr), &f->l4.hdr, ELEC_HDR_BYTES))
+	if (udp_bytes < ELEC_L4_BYTES)
 		return ELEC_PASS_MALFORMED;
 
-	struct elec_hdr *h = &f->l4.hdr;
+	/* Datagrams that no device has cut apart, or that one has joined, look like one with a length of its own. */
+	length = udp_bytes - sizeof(struct udphdr);
+	each = xdp ? 0 : ((struct __sk_buff *)ctx)->gso_size;
+	f->joined = each && each < length;
+	if (f->joined) {
+		__u32 last = (length - 1) / each;
 
-	if (h->magic != ELEC_MAGIC || h->version != ELEC_VERSION ||
-	    h->flags & ~(ELEC_FLAG_KEY_1 | (h->kind == ELEC_KIND_PREPARE ? ELEC_FLAG_ACK_LATER : 0)) ||
-	    h->payload_bytes != udp_bytes - ELEC_L4_BYTES || h->kind < ELEC_KIND_PREPARE ||
-	    h->kind > ELEC_KIND_TAIL)
-		return ELEC_PASS_MALFORMED;
-	if (h->kind == ELEC_KIND_PREPARE &&
-	    (h->first == 0 || h->last < h->first || h->last >> ELEC_OP_BITS || h->commit >> ELEC_OP_BITS))
-		return ELEC_PASS_MALFORMED;
-	if (h->kind != ELEC_KIND_PREPARE && h->kind != ELEC_KIND_MESSAGE &&
-	    (h->payload_bytes || h->last >> ELEC_OP_BITS || h->commit >> ELEC_OP_BITS))
-		return ELEC_PASS_MALFORMED;
-	if (h->kind == ELEC_KIND_COMMIT && h->round_tag >> ELEC_OP_BITS)
-		return ELEC_PASS_MALFORMED;
-	if (h->group != elec_params.group || h->config_hash != elec_params.config_hash)
-		return ELEC_PASS_CONFIG;
-	return -1;
+		if (last >= ELEC_TRAIN_MAX || nth > last)
+			return ELEC_PASS_FRAMING;
+		f->behind = last - nth;
+		at += nth * each;
+		length = nth < last ? each : length - nth * each;
+	}
+	f->payload_at = at + ELEC_HDR_BYTES;
+	f->carried = length - ELEC_HDR_BYTES;
+	if (length < ELEC_HDR_BYTES || elec_read(ctx, xdp, at, &f->l4.hdr, ELEC_HDR_BYTES))
+		verdict = ELEC_PASS_MALFORMED;
+	else
+		verdict = elec_check_header(f);
+	/* F12: Prepares, or nothing. */
+	return f->joined && (verdict >= 0 || f->l4.hdr.kind != ELEC_KIND_PREPARE) ? ELEC_PASS_FRAMING : verdict;
 }
 
 /* Sum of `n` bytes in the scratch, at least one. Behind them, up to a multiple of four, there are zeros. */
@@ -189,34 +217,38 @@ static __always_inline __u64 elec_sum_scratch(struct elec_scratch *s, __u32 n)
 
 /*
  * The UDP checksum, as the stack would check it: nothing is believed before. A sum of the pseudo-header
- * alone means that a virtual device on this machine left the rest to hardware that never came.
+ * alone means that a virtual device on this machine left the rest to hardware that never came. Returns -1 if it is
+ * right, else the verdict.
  */
-static __always_inline bool elec_checksum_ok(void *ctx, bool xdp, struct elec_frame *f)
+static __always_inline int elec_admit_checksum(void *ctx, bool xdp, struct elec_frame *f)
 {
 	__u64 pseudo = elec_sum_pseudo(f) + f->l4.udp.len, sum;
-	__u32 n = f->l4.hdr.payload_bytes, zero = 0;
+	__u32 n = f->carried, zero = 0;
 	struct elec_scratch *s;
 
 	f->pseudo = elec_fold(pseudo);
 	f->partial = f->l4.udp.check == f->pseudo;
 	if (f->partial)
-		return true;
+		return -1;
 	/* The device has verified it. */
 	if (!xdp && bpf_csum_level(ctx, BPF_CSUM_LEVEL_QUERY) >= 0)
-		return true;
+		return -1;
+	/* Datagrams that are joined have no sums of their own. */
+	if (f->joined)
+		return ELEC_PASS_FRAMING;
 
 	sum = pseudo + elec_sum(&f->l4, sizeof(f->l4));
 	if (n) {
 		s = bpf_map_lookup_elem(&elec_scratch, &zero);
 		if (!s || n > elec_room())
-			return false;
+			return ELEC_DROP_CHECKSUM;
 		n = elec_between(1, n, ELEC_JUMBO_BYTES_MAX);
 		*(__u32 *)(s->payload + (n & ~3u)) = 0;
-		if (elec_read(ctx, xdp, elec_l4_off() + ELEC_L4_BYTES, s->payload, n))
-			return false;
+		if (elec_read(ctx, xdp, f->payload_at, s->payload, n))
+			return ELEC_DROP_CHECKSUM;
 		sum += elec_sum_scratch(s, n);
 	}
-	return elec_fold(sum) == 0xffff;
+	return elec_fold(sum) == 0xffff ? -1 : ELEC_DROP_CHECKSUM;
 }
 
 #endif

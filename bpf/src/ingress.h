@@ -79,10 +79,11 @@ static __always_inline int elec_judge(void *ctx, bool xdp, struct elec_frame *f)
 	if (vote && from == elec_params.self)
 		return ELEC_DROP_VOTE_STRANGER;
 	/* More than any slot holds, and than can be summed here: the stack's to verify, user space's to log. */
-	if (h->payload_bytes > elec_room())
+	if (h->payload_bytes > elec_room() || f->carried > elec_room())
 		return ELEC_PASS_TOO_LARGE;
-	if (!elec_checksum_ok(ctx, xdp, f))
-		return ELEC_DROP_CHECKSUM;
+	refused = elec_admit_checksum(ctx, xdp, f);
+	if (refused >= 0)
+		return refused;
 	/* Nothing above has changed anything or answered anybody. */
 	refused = elec_admit_tag(ctx, xdp, f);
 	if (refused >= 0)
@@ -98,22 +99,8 @@ static __always_inline int elec_judge(void *ctx, bool xdp, struct elec_frame *f)
 	return elec_prepare(ctx, xdp, f, c, gate);
 }
 
-static __always_inline enum elec_go elec_ingress(void *ctx, bool xdp)
+static __always_inline enum elec_go elec_go_of(int verdict)
 {
-	struct elec_frame f;
-	__u32 bytes;
-	int verdict;
-
-	if (!xdp && ((struct __sk_buff *)ctx)->vlan_present) {
-		elec_count(ELEC_PASS_FOREIGN);
-		return ELEC_GO_PASS;
-	}
-	bytes = xdp ? bpf_xdp_get_buff_len(ctx) : ((struct __sk_buff *)ctx)->len;
-	verdict = elec_parse(ctx, xdp, bytes, &f);
-	if (verdict < 0)
-		verdict = elec_judge(ctx, xdp, &f);
-	elec_count(verdict);
-
 	switch (verdict) {
 	case ELEC_TX_ACK:
 	case ELEC_TX_ACK_REPEATED:
@@ -140,6 +127,56 @@ static __always_inline enum elec_go elec_ingress(void *ctx, bool xdp)
 	default:
 		return ELEC_GO_PASS;
 	}
+}
+
+/* The verdict on one datagram of a frame and, from ELEC_BEHIND_SHIFT on, how many follow it. */
+#define ELEC_BEHIND_SHIFT 8
+
+static __always_inline int elec_take(void *ctx, bool xdp, __u32 bytes, __u32 nth)
+{
+	struct elec_frame f;
+	int verdict = elec_parse(ctx, xdp, bytes, nth, &f);
+
+	if (verdict < 0)
+		verdict = elec_judge(ctx, xdp, &f);
+	return verdict | f.behind << ELEC_BEHIND_SHIFT;
+}
+
+/* XDP comes before anything is joined, and is told nothing of what never was apart. */
+static __always_inline enum elec_go elec_ingress_xdp(struct xdp_md *xdp)
+{
+	int verdict = elec_take(xdp, true, bpf_xdp_get_buff_len(xdp), 0);
+
+	elec_count(verdict);
+	return elec_go_of(verdict);
+}
+
+/* A function of its own, which the verifier checks once for all datagrams of a train. */
+__noinline int elec_take_tc(struct __sk_buff *skb, __u32 nth)
+{
+	return skb->vlan_present ? ELEC_PASS_FOREIGN : elec_take(skb, false, skb->len, nth);
+}
+
+/* F12: a train is its Prepares, one after the other, up to the first that is the process's. Then all of it is. */
+static __always_inline enum elec_go elec_ingress_tc(struct __sk_buff *skb)
+{
+	for (__u32 nth = 0; nth < ELEC_TRAIN_MAX; nth++) {
+		__u32 taken = elec_take_tc(skb, nth), behind = taken >> ELEC_BEHIND_SHIFT;
+		int verdict = taken & ((1 << ELEC_BEHIND_SHIFT) - 1);
+		enum elec_go go = elec_go_of(verdict);
+
+		if (go == ELEC_GO_PASS) {
+			elec_count_many(verdict, 1 + behind);
+			/* What was judged already goes up with the rest. */
+			if (nth)
+				elec_count_many(ELEC_PASS_FRAMING, nth);
+			return go;
+		}
+		elec_count(verdict);
+		if (!behind)
+			return go;
+	}
+	return ELEC_GO_PASS;
 }
 
 #endif

@@ -166,13 +166,18 @@ static __always_inline __u32 elec_room(void)
 	return slot > ELEC_PAYLOAD_BYTES_MAX ? slot : ELEC_PAYLOAD_BYTES_MAX;
 }
 
-static __always_inline void elec_count(enum elec_verdict verdict)
+static __always_inline void elec_count_many(enum elec_verdict verdict, __u32 times)
 {
 	__u32 zero = 0;
 	struct elec_counters *c = bpf_map_lookup_elem(&elec_counters, &zero);
 
 	if (c && verdict < ELEC_VERDICTS)
-		c->count[verdict]++;
+		c->count[verdict] += times;
+}
+
+static __always_inline void elec_count(enum elec_verdict verdict)
+{
+	elec_count_many(verdict, 1);
 }
 
 static __always_inline struct elec_control *elec_control_get(void)

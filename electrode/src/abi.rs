@@ -46,6 +46,10 @@ pub const SENDER_CLIENT: u8 = 0xff;
 pub const FLAG_ACK_LATER: u8 = 1;
 /// The tag was made with the key in slot 1; without the flag, in slot 0. Without keys it says nothing.
 pub const FLAG_KEY_1: u8 = 2;
+/// In a Prepare: bytes that mean nothing may follow its payload, so that it is as long as the others of its train (F12).
+pub const FLAG_FILLED: u8 = 4;
+/// Prepares that leave as one packet at most.
+pub const TRAIN_MAX: usize = 16;
 
 /// What a packet is.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Hash)]
@@ -92,7 +96,7 @@ pub struct Header {
     pub kind: u8,
     /// Replica index or [`SENDER_CLIENT`].
     pub sender: u8,
-    /// [`FLAG_ACK_LATER`], [`FLAG_KEY_1`].
+    /// [`FLAG_ACK_LATER`], [`FLAG_KEY_1`], [`FLAG_FILLED`].
     pub flags: u8,
     /// Consensus group.
     pub group: U32,

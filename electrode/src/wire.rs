@@ -267,7 +267,7 @@ pub fn parse(datagram: &[u8]) -> Result<(&Header, &[u8]), WireError> {
     let (header, payload) = Header::ref_from_prefix(datagram)
         .map_err(|_: zerocopy::CastError<_, _>| WireError::TooShort { bytes: datagram.len() })?;
     check(header, payload.len())?;
-    Ok((header, payload))
+    Ok((header, &payload[..header.payload_bytes.get().into()]))
 }
 
 /// The checks of [`parse`] on a header that `payload_bytes` bytes follow.
@@ -279,11 +279,13 @@ pub fn check(header: &Header, payload_bytes: usize) -> Result<Kind, WireError> {
         return Err(WireError::Version(header.version));
     }
     let kind = header.kind().ok_or(WireError::Kind(header.kind))?;
-    let known = abi::FLAG_KEY_1 | if kind == Kind::Prepare { abi::FLAG_ACK_LATER } else { 0 };
+    let known =
+        abi::FLAG_KEY_1 | if kind == Kind::Prepare { abi::FLAG_ACK_LATER | abi::FLAG_FILLED } else { 0 };
     if header.flags & !known != 0 {
         return Err(WireError::Flags(header.flags));
     }
-    if usize::from(header.payload_bytes.get()) != payload_bytes {
+    let declared = usize::from(header.payload_bytes.get());
+    if declared > payload_bytes || declared < payload_bytes && header.flags & abi::FLAG_FILLED == 0 {
         return Err(WireError::Length { declared: header.payload_bytes.get(), actual: payload_bytes });
     }
     if kind == Kind::Message {

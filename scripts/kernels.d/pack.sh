@@ -2,7 +2,7 @@
 
 # Test files of crate electrode that run in a guest, and two of paxos-demo, for which its program is built as well.
 guest_tests=(verifier fixtures offloads broadcast gate coexist leftovers guard privileges cycles authenticated native_xdp
-    durability netem neighbours devices answers ordinary_user underlays)
+    durability netem neighbours devices answers trains ordinary_user underlays)
 guest_programs=(elecctl paxos-demo)
 # What the guest may load; a kernel that has one built in needs no file.
 guest_modules=(veth bridge sch_ingress cls_bpf act_bpf sch_netem sch_fq virtio_pci virtio_net ipv6 dummy 8021q bonding macvlan

@@ -93,7 +93,9 @@ pub fn run(args: &ReplicaArgs) -> Result<(), NodeError> {
     endpoint_config.backend = backend;
     endpoint_config.payload_bytes_max = Some(config.prepare_bytes_max() as usize);
     endpoint_config.busy_poll = Duration::from_micros(config.timeouts.busy_poll_us);
-    let endpoint = Endpoint::open(endpoint_config)?;
+    let mut endpoint = Endpoint::open(endpoint_config)?;
+    // All nodes are alike.
+    endpoint.send_trains(endpoint.takes_trains());
 
     let members = config.replicas.len();
     let cluster =

@@ -29,6 +29,9 @@
 /* The same in a jumbo frame, with an MTU of 9000. */
 #define ELEC_JUMBO_BYTES_MAX 8892
 
+/* Prepares that leave as one packet, a train: what the loss of one costs, and how long a program runs. */
+#define ELEC_TRAIN_MAX 16
+
 /* Header of a log slot; the payload follows it. */
 #define ELEC_SLOT_HDR_BYTES 64
 

@@ -22,6 +22,8 @@
 #define ELEC_FLAG_ACK_LATER 1
 /* The tag was made with the key in slot 1; without the flag, in slot 0. Without keys it says nothing. */
 #define ELEC_FLAG_KEY_1 2
+/* In a Prepare: bytes that mean nothing may follow its payload, so that it is as long as the others of its train. */
+#define ELEC_FLAG_FILLED 4
 
 enum elec_kind {
 	/* leader -> followers: ops first..=last with their payload (VR section 4.1) */

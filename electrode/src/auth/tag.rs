@@ -39,7 +39,9 @@ impl Keys {
     pub fn seal(&self, datagram: &mut [u8]) {
         let Ok((header, payload)) = Header::mut_from_prefix(datagram) else { return };
         if header.kind() != Some(Kind::Message) || header.targets.get() != 0 {
-            self.sends_with().seal(header, payload);
+            // What fills a Prepare up is no part of it.
+            let bytes = payload.len().min(header.payload_bytes.get().into());
+            self.sends_with().seal(header, &payload[..bytes]);
         }
     }
 

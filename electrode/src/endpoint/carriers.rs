@@ -32,6 +32,11 @@ impl Carriers {
         true
     }
 
+    /// So many more leave with the last one.
+    pub fn send_along(&mut self, count: usize) {
+        self.sent += count as u64;
+    }
+
     /// The way is open again, as far as anybody knows: the next broadcast tries it.
     pub fn try_again(&mut self) {
         self.pause = 0;

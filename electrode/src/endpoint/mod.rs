@@ -24,6 +24,8 @@ mod send;
 #[cfg(feature = "simulation")]
 mod simulated;
 mod tails;
+mod threads;
+mod train;
 mod wait;
 
 use std::net::SocketAddr;
@@ -49,6 +51,7 @@ use self::paths::Paths;
 use self::pieces::Pieces;
 use self::refusals::Refusals;
 use self::send::Burst;
+use self::train::Train;
 use crate::auth::Keys;
 use crate::backend::FastPath;
 #[cfg(feature = "ebpf")]
@@ -212,6 +215,7 @@ pub struct Endpoint {
     carriers: Carriers,
     refusals: Refusals,
     burst: Option<Burst>,
+    train: Train,
     state: GateState,
     view: View,
     leader_id: ReplicaId,

@@ -140,6 +140,7 @@ impl Endpoint {
             carriers: Carriers::default(),
             refusals: Refusals::default(),
             burst: None,
+            train: Default::default(),
             is_paced: false,
             state: GateState::Frozen,
             view: View(0),

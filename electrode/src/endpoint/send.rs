@@ -50,14 +50,21 @@ impl Endpoint {
         });
         self.leader.begin(*round);
         let header = self.prepare_header(round, payload.len());
+        if !self.board_train(round, header, payload) {
+            self.queue_prepare(round, header, payload);
+        }
+        Ok(())
+    }
+
+    /// A Prepare that is a packet of its own.
+    pub(super) fn queue_prepare(&mut self, round: &Round, header: Header, payload: &[u8]) {
         let staged = self.queue_to(header, payload, round.targets);
         self.join_burst(round, staged);
-        Ok(())
     }
 
     /// What leaves together needs one ack: each Prepare of a burst but the last is acknowledged with it. Who
     /// got the earlier one must get the later one too.
-    fn join_burst(&mut self, round: &Round, staged: Staged) {
+    pub(super) fn join_burst(&mut self, round: &Round, staged: Staged) {
         let mut count = 1;
         if let Some(before) = self.burst.take()
             && !round.independent
@@ -66,7 +73,7 @@ impl Endpoint {
             && before.targets.difference(round.targets).is_empty()
         {
             for staged in before.staged.iter().filter(|staged| !staged.is_empty()) {
-                self.socket.staged_mut(staged)[offset_of!(Header, flags)] = FLAG_ACK_LATER;
+                self.socket.staged_mut(staged)[offset_of!(Header, flags)] |= FLAG_ACK_LATER;
             }
             count = before.count + 1;
         }
@@ -81,6 +88,7 @@ impl Endpoint {
         self.check_round(round, payload)?;
         let header = self.prepare_header(round, payload.len());
         let targets = targets.intersection(self.config.peers());
+        self.queue_train();
         let staged = self.queue_each(header, payload, targets);
         self.join_burst(&Round { targets, ..*round }, [0..0, staged]);
         Ok(())
@@ -134,6 +142,7 @@ impl Endpoint {
     /// Sends the application's own message to an address, a member's or anybody's.
     pub fn send_message(&mut self, to: SocketAddr, payload: &[u8]) -> Result<()> {
         self.check_message(payload)?;
+        self.queue_train();
         let targets = (0..).map(ReplicaId).zip(&self.config.members);
         let targets: ReplicaSet =
             targets.filter(|(_, home)| same_address(**home, to)).map(|(id, _)| id).collect();
@@ -184,30 +193,37 @@ impl Endpoint {
     /// One copy for all who can be reached by one, single ones for the rest: a peer whose neighbour is
     /// unresolved gets a unicast send, which resolves it (L7). The stack also cuts what the way does not hold.
     fn queue_to(&mut self, header: Header, payload: &[u8], targets: ReplicaSet) -> Staged {
+        self.queue_train();
         let targets = targets.intersection(self.config.peers());
-        // One copy needs no clone: the socket does it as well.
-        let fits = payload.len() <= self.payload_bytes_whole();
-        let may_share = fits && targets.len() > 1 && !self.refusals.take_due();
-        let reached = if may_share { self.path.reached(targets) } else { ReplicaSet::EMPTY };
-        let reached = reached.difference(self.refusals.members());
-        let reached = Some(reached).filter(|r| r.len() > 1).unwrap_or_default();
-        let (reached, carrier) = match self.path.carrier() {
-            Some(to) if !reached.is_empty() && self.carriers.may_send() => (reached, Some(to)),
-            _ => (ReplicaSet::EMPTY, None),
+        let Some((to, reached)) = self.carrier_for(targets, payload.len()) else {
+            return [0..0, self.queue_each(header, payload, targets)];
         };
-        let carried = match carrier {
-            Some(to) => {
-                let header = Header { targets: reached.mask().into(), ..header };
-                let staged = self.socket.stage(&[header.as_bytes(), payload]);
-                self.socket.queue(&staged, to);
-                self.stats.carriers += 1;
-                self.stats.carried += reached.len() as u64;
-                self.note_sent(&header, reached);
-                staged
-            }
-            None => 0..0,
-        };
+        let header = Header { targets: reached.mask().into(), ..header };
+        let carried = self.socket.stage(&[header.as_bytes(), payload]);
+        self.socket.queue(&carried, to);
+        self.note_carried(&header, reached);
         [carried, self.queue_each(header, payload, targets.difference(reached))]
+    }
+
+    /// Where a carrier goes, if one is to, and which of `targets` it reaches.
+    pub(super) fn carrier_for(
+        &mut self,
+        targets: ReplicaSet,
+        bytes: usize,
+    ) -> Option<(SocketAddr, ReplicaSet)> {
+        // One copy needs no clone: the socket does it as well.
+        if bytes > self.payload_bytes_whole() || targets.len() < 2 || self.refusals.take_due() {
+            return None;
+        }
+        let reached = self.path.reached(targets).difference(self.refusals.members());
+        let to = self.path.carrier()?;
+        (reached.len() > 1 && self.carriers.may_send()).then_some((to, reached))
+    }
+
+    pub(super) fn note_carried(&mut self, header: &Header, to: ReplicaSet) {
+        self.stats.carriers += 1;
+        self.stats.carried += to.len() as u64;
+        self.note_sent(header, to);
     }
 
     /// A datagram that names those whom it is for, and a send for each of them. They share one, and so its tag:
@@ -265,8 +281,10 @@ impl Endpoint {
 
     /// Sends everything that is queued.
     pub fn flush(&mut self) -> Result<()> {
+        self.queue_train();
         self.burst = None;
         if self.socket.has_queued() {
+            self.share_with_courier();
             if let Some(keys) = &self.config.keys {
                 // Here, and not where it is staged: a burst changes flags of what already waits.
                 self.socket.each_staged(|datagram| keys.seal(datagram));

@@ -96,6 +96,11 @@ impl Endpoint {
         self.events_since_wait += events;
     }
 
+    /// Whether the kernel has counted a quorum that the next poll will tell of, also one with a budget of 0. No system call.
+    pub fn has_quorum(&self) -> bool {
+        self.state == GateState::Lead && self.leader.would_complete(&*self.path)
+    }
+
     /// Looks for `time` without sleeping; whether there is something to poll. For a `quiet` dialogue only
     /// ([`QUIET_EVENTS`]): under load a nap gathers more for the next poll. Gives way to whoever
     /// else wants the CPU.
@@ -106,7 +111,7 @@ impl Endpoint {
         let fd = self.fd().as_raw_fd();
         let since = Instant::now();
         loop {
-            if self.state == GateState::Lead && self.leader.would_complete(&*self.path) {
+            if self.has_quorum() {
                 return true;
             }
             self.stats.waits += 1;

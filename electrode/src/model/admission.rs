@@ -5,7 +5,7 @@
 use super::frame::{self, Datagram};
 use super::ingress::{At, Next, Run};
 use super::{Kernel, vote};
-use crate::abi::{Kind, Verdict};
+use crate::abi::{HEADER_BYTES, Kind, Verdict};
 use crate::auth::tag;
 use crate::rules;
 use crate::types::ReplicaId;
@@ -114,7 +114,8 @@ impl Run {
     /// Step 10. The whole datagram at once; the C program may sum a Prepare's payload while it copies it,
     /// as long as nothing is published before and the verdict is the same.
     fn verify_checksum(&self, kernel: &Kernel) -> Result<(), Verdict> {
-        if self.packet().1.len() > kernel.params.room() {
+        // What fills a Prepare up is summed, too.
+        if self.datagram().payload(&self.frame).len() - HEADER_BYTES > kernel.params.room() {
             return Err(Verdict::PassTooLarge);
         }
         if self.datagram().checksum_is_right(&self.frame) { Ok(()) } else { Err(Verdict::DropChecksum) }

@@ -2,20 +2,25 @@
 //! baseline does.
 
 mod control;
+mod courier;
 mod inbox;
 mod joining;
+mod lane;
 mod outbox;
 
 use std::io;
 use std::mem;
 use std::net::SocketAddr;
 use std::ops::Range;
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 
 use socket2::{Domain, Protocol, Socket, Type};
 
+use self::courier::Courier;
 pub(crate) use self::inbox::{Received, Ring};
-use self::outbox::Outbox;
+use self::lane::Lane;
+pub(crate) use self::outbox::JOINED_BYTES_MAX;
+use self::outbox::Joins;
 
 /// Messages taken from the socket by one call: datagrams, or rows of them that came as one.
 pub const BATCH: usize = 64;
@@ -45,6 +50,8 @@ pub struct SocketStats {
     pub send_failed: u64,
     /// Rows of datagrams that were to leave as one and left one by one, for the kernel did not cut them.
     pub parted: u64,
+    /// Datagrams, of those handed to the kernel, that a second thread has sent.
+    pub sent_beside: u64,
     /// Datagrams received.
     pub received: u64,
     /// Datagrams too large to be ours.
@@ -71,11 +78,9 @@ enum Io {
 pub struct BatchSocket {
     io: Io,
     calls: Calls,
-    outbox: Outbox,
+    lane: Lane,
+    courier: Option<Courier>,
     ring: Ring,
-    /// To whom the last flush could not send, and the error.
-    refused: Vec<(SocketAddr, i32)>,
-    stats: SocketStats,
 }
 
 impl BatchSocket {
@@ -99,8 +104,7 @@ impl BatchSocket {
     }
 
     fn over(io: Io, calls: Calls) -> Self {
-        let stats = SocketStats::default();
-        Self { io, calls, outbox: Outbox::new(), ring: Ring::new(false), refused: Vec::new(), stats }
+        Self { io, calls, lane: Lane::new(), courier: None, ring: Ring::new(false) }
     }
 
     /// The socket itself, for options.
@@ -125,90 +129,92 @@ impl BatchSocket {
 
     /// What happened so far.
     pub fn stats(&self) -> SocketStats {
-        self.stats
+        self.lane.stats
     }
 
     /// Copies a datagram, in parts, into the arena; it leaves by [`BatchSocket::queue`].
     pub fn stage(&mut self, parts: &[&[u8]]) -> Range<usize> {
-        self.outbox.stage(parts)
+        self.lane.outbox.stage(parts)
     }
 
     /// Queues a staged datagram for `to`. The same one may go to many.
     pub fn queue(&mut self, staged: &Range<usize>, to: SocketAddr) {
-        self.outbox.queue(staged, to, false);
+        self.lane.outbox.queue(staged, to, Joins::None);
     }
 
     /// The same for a datagram that may leave together with others of its kind to the same address: the stack takes
     /// them as one and cuts them apart at the device (UDP_SEGMENT), or hands them over together on the same host.
     pub fn queue_joining(&mut self, staged: &Range<usize>, to: SocketAddr) {
-        self.outbox.queue(staged, to, true);
+        self.lane.outbox.queue(staged, to, Joins::Messages);
+    }
+
+    /// Queues datagrams that were staged one after the other, and that leave as one and with no others.
+    pub(crate) fn queue_train(&mut self, staged: &[Range<usize>], to: SocketAddr) {
+        staged.iter().for_each(|car| self.lane.outbox.queue(car, to, Joins::Train(staged[0].start)));
     }
 
     /// A staged datagram, for a change before it leaves.
     pub(crate) fn staged_mut(&mut self, staged: &Range<usize>) -> &mut [u8] {
-        self.outbox.staged_mut(staged)
+        self.lane.outbox.staged_mut(staged)
     }
 
     /// Every staged datagram once, however many it goes to, for a change before it leaves.
-    pub(crate) fn each_staged(&mut self, f: impl FnMut(&mut [u8])) {
-        self.outbox.each_staged(f);
+    pub(crate) fn each_staged(&mut self, mut f: impl FnMut(&mut [u8])) {
+        self.lane.outbox.each_staged(&mut f);
+        self.courier.iter_mut().for_each(|courier| courier.lane().outbox.each_staged(&mut f));
     }
 
     /// Whether anything waits to be sent.
     pub fn has_queued(&self) -> bool {
-        !self.outbox.is_empty()
+        !self.lane.outbox.is_empty()
     }
 
     /// Sends what is queued. A datagram that the kernel refuses is counted and skipped: it is lost like any
     /// other on a network. Only a broken socket is an error.
     pub fn flush(&mut self) -> io::Result<()> {
-        let mut at = 0;
-        let mut waited = false;
-        self.refused.clear();
-        if let Io::Simulated(transport) = &mut self.io {
-            for (to, datagram) in self.outbox.iter() {
-                transport.send(to, datagram);
-                self.stats.sent += 1;
-            }
-            at = self.outbox.len();
-        }
-        while at < self.outbox.len() {
-            let fd = self.socket().as_raw_fd();
-            let result = match self.calls {
-                Calls::Batched => self.outbox.send_batch(fd, at),
-                Calls::Single => self.outbox.send_one(fd, at),
-            };
-            self.stats.syscalls += 1;
-            match result {
-                Ok(sent) => {
-                    at += sent;
-                    self.stats.sent += sent as u64;
+        self.lane.refused.clear();
+        match &mut self.io {
+            Io::Kernel(socket) => match &mut self.courier {
+                Some(courier) => courier.send_beside(socket, self.calls, &mut self.lane),
+                None => self.lane.send(socket.as_raw_fd(), self.calls),
+            },
+            Io::Simulated(transport) => {
+                for (to, datagram) in self.lane.outbox.iter() {
+                    transport.send(to, datagram);
+                    self.lane.stats.sent += 1;
                 }
-                Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
-                // A full send buffer drains in microseconds: wait once, then count the rest as lost.
-                Err(e) if e.kind() == io::ErrorKind::WouldBlock && !waited => {
-                    waited = true;
-                    self.stats.syscalls += 1;
-                    poll_writable(fd);
-                }
-                Err(e) if matches!(e.raw_os_error(), Some(libc::EBADF | libc::ENOTSOCK)) => return Err(e),
-                Err(e) if self.calls == Calls::Batched && self.outbox.part(at, &e) => self.stats.parted += 1,
-                // What was to leave as one goes to one address, and is lost as one.
-                Err(e) => {
-                    self.refused.extend(refusal(&e).map(|error| (self.outbox.address(at), error)));
-                    let lost = if self.calls == Calls::Batched { self.outbox.joined(at) } else { 1 };
-                    at += lost;
-                    self.stats.send_failed += lost as u64;
-                }
+                self.lane.outbox.clear();
+                Ok(())
             }
         }
-        self.outbox.clear();
+    }
+
+    /// From now on, or no longer, a second thread sends what [`Self::share`] gives it. Nothing may be queued.
+    pub(crate) fn set_courier(&mut self, on: bool) -> io::Result<()> {
+        match &self.io {
+            Io::Kernel(_) if on && self.courier.is_some() => {}
+            Io::Kernel(socket) if on => self.courier = Some(Courier::start(socket.try_clone()?, self.calls)?),
+            _ => self.courier = None,
+        }
         Ok(())
+    }
+
+    /// Whether there is such a thread, and at least so many packets are queued for these addresses.
+    pub(crate) fn may_share(&self, packets: usize, counts: impl Fn(SocketAddr) -> bool) -> bool {
+        self.courier.is_some() && self.lane.outbox.packets().filter(|to| counts(*to)).count() >= packets
+    }
+
+    /// Leaves a part of what is queued to that thread. `part` is given the address of each datagram, the datagram and a copy of it, may
+    /// change both, and says which of them leave.
+    pub(crate) fn share(&mut self, part: impl FnMut(SocketAddr, &mut [u8], &mut [u8]) -> [bool; 2]) {
+        if let Some(courier) = &mut self.courier {
+            self.lane.outbox.share(&mut courier.lane().outbox, part);
+        }
     }
 
     /// To whom the last flush could send nothing, because the host will not, and the error.
     pub(crate) fn refused(&self) -> &[(SocketAddr, i32)] {
-        &self.refused
+        &self.lane.refused
     }
 
     /// Has what arrives together, because it left as one or a device joined it, handed over together (UDP_GRO): one
@@ -233,10 +239,10 @@ impl BatchSocket {
     /// came as one.
     pub(crate) fn receive(&mut self) -> io::Result<Received> {
         let got = self.receive_messages();
-        self.stats.syscalls += 1;
+        self.lane.stats.syscalls += 1;
         match got {
             Ok(received) => {
-                self.stats.received += received.datagrams as u64;
+                self.lane.stats.received += received.datagrams as u64;
                 Ok(received)
             }
             Err(e) if matches!(e.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => {
@@ -267,7 +273,7 @@ impl BatchSocket {
                     Calls::Batched => self.ring.receive::<BATCH>(fd)?,
                     Calls::Single => self.ring.receive::<1>(fd)?,
                 };
-                self.stats.oversized += oversized;
+                self.lane.stats.oversized += oversized;
                 messages
             }
         };
@@ -296,12 +302,6 @@ impl AsFd for BatchSocket {
     }
 }
 
-/// The error by which the host says that it sends nothing to an address; `None` if the datagram or the moment was at fault.
-fn refusal(error: &io::Error) -> Option<i32> {
-    let passing = [libc::EAGAIN, libc::ENOBUFS, libc::ENOMEM, libc::EMSGSIZE];
-    error.raw_os_error().filter(|error| !passing.contains(error))
-}
-
 fn grow_buffer(socket: &Socket, force: libc::c_int, polite: libc::c_int) {
     let bytes = SOCKET_BUFFER_BYTES as libc::c_int;
     for option in [force, polite] {
@@ -319,12 +319,6 @@ fn grow_buffer(socket: &Socket, force: libc::c_int, polite: libc::c_int) {
             return;
         }
     }
-}
-
-fn poll_writable(fd: RawFd) {
-    let mut poll = libc::pollfd { fd, events: libc::POLLOUT, revents: 0 };
-    // SAFETY: one initialised pollfd.
-    unsafe { libc::poll(&raw mut poll, 1, 1) };
 }
 
 #[cfg(test)]

@@ -68,7 +68,7 @@ fn each_defect_is_named() {
     assert_eq!(edited(|h| h.version = 2, b""), Err(WireError::Version(2)));
     assert_eq!(edited(|h| h.kind = 7, b""), Err(WireError::Kind(7)));
     assert_eq!(edited(|h| h.kind = 0, b""), Err(WireError::Kind(0)));
-    assert_eq!(edited(|h| h.flags = 4, b""), Err(WireError::Flags(4)));
+    assert_eq!(edited(|h| h.flags = 8, b""), Err(WireError::Flags(8)));
     assert_eq!(edited(|h| (h.kind, h.flags) = (3, 1), b""), Err(WireError::Flags(1)));
     assert_eq!(edited(|h| h.flags = 3, b""), Ok(Kind::Prepare));
     assert_eq!(

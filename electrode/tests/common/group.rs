@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use electrode::auth::{Key, Keys, SECRET_BYTES};
 use electrode::config::EndpointConfig;
 use electrode::fabric::Fabric;
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
@@ -148,5 +149,28 @@ pub fn all_until(endpoints: &mut [Endpoint], seen: &mut [Seen], what: &str, done
         }
         assert!(since.elapsed() < DEADLINE, "{what}: not after {DEADLINE:?}; seen {:?}", seen[0]);
         endpoints[0].wait(Duration::from_millis(2), electrode::endpoint::Patience::Eager).unwrap();
+    }
+}
+
+/// Keys of a group.
+pub fn keys() -> Keys {
+    Keys::new(Key::new(2, [7; SECRET_BYTES]).unwrap())
+}
+
+/// Member 0 broadcasts the next ops, with payloads of these lengths and in one flush, and everybody acknowledges and is handed them.
+pub fn commit_together(endpoints: &mut [Endpoint], lengths: &[usize]) {
+    let n = endpoints.len();
+    let mut seen: Vec<Seen> = (0..n).map(|_| Seen::default()).collect();
+    // The gates' leases may have run out.
+    all_until(endpoints, &mut seen, "a look", |_| true);
+    let entry = |(op, bytes): (u64, &usize)| Entry { first: op, last: op, payload: vec![op as u8; *bytes] };
+    let entries: Vec<Entry> = (endpoints[1].held().0 + 1..).zip(lengths).map(entry).collect();
+    for Entry { last, payload, .. } in &entries {
+        endpoints[0].elec_broadcast(&round(n, *last, 0, n as u32 - 1), payload).unwrap();
+    }
+    all_until(endpoints, &mut seen, "quorums", |leader| leader.quorums.len() == entries.len());
+    for (follower, seen) in endpoints.iter_mut().zip(&mut seen).skip(1) {
+        seen.poll(follower);
+        assert_eq!(seen.log, entries);
     }
 }

@@ -50,6 +50,9 @@ pub struct BenchArgs {
     /// With reads answered by the leader's kernel and without: on, off or both.
     #[arg(long, value_enum, value_delimiter = ',', default_value = "on")]
     pub kernel_reads: Vec<Switch>,
+    /// Threads that send the leader's Prepares, with every backend: 1, 2 or both.
+    #[arg(long, value_delimiter = ',', default_value = "1", value_parser = clap::value_parser!(u8).range(1..=2))]
+    pub leader_threads: Vec<u8>,
     /// Has each request leave as a packet of its own, as those of clients on many hosts arrive. Otherwise what is sent at one moment
     /// travels as one, which is cheaper.
     #[arg(long)]

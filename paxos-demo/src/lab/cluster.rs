@@ -116,6 +116,7 @@ impl Cluster {
         config.read_leases = spec.read_leases;
         config.kernel_reads = spec.kernel_reads;
         config.follower_reads = spec.follower_reads;
+        config.leader_threads = spec.leader_threads;
         config.timeouts = spec.timeouts;
         config.log_slots = spec.log_slots;
         config.mtu = spec.mtu;

@@ -29,6 +29,7 @@ fn show(args: &DemoArgs, stop: &Stop) -> Result<u8, BenchError> {
                 reads: None,
                 no_leases: false,
                 no_kernel_reads: false,
+                two_threads: false,
                 apart: false,
                 generators: None,
                 replicas: args.replicas,

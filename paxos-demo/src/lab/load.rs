@@ -194,6 +194,7 @@ fn settings(args: &LoadArgs, config: &ClusterConfig, replicas: usize) -> Vec<Set
         reads: None,
         no_leases: !config.read_leases,
         no_kernel_reads: !config.kernel_reads,
+        two_threads: config.leader_threads > 1,
         apart: args.apart,
         generators: None,
     };

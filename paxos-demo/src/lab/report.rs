@@ -136,6 +136,9 @@ pub struct Setting {
     /// The leader's kernel answered none.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub no_kernel_reads: bool,
+    /// The leader sent on two threads.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub two_threads: bool,
     /// Each request was a packet of its own, as those of clients with a socket each.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub apart: bool,
@@ -183,6 +186,9 @@ impl std::fmt::Display for Setting {
         }
         if self.no_kernel_reads {
             write!(f, ", no reads by the kernel")?;
+        }
+        if self.two_threads {
+            write!(f, ", two threads")?;
         }
         if self.apart {
             write!(f, ", sent apart")?;

@@ -56,6 +56,7 @@ impl Equivalent<Key> for Name<'_> {
 }
 
 impl Comparable<Key> for Name<'_> {
+    #[inline]
     fn compare(&self, key: &Key) -> Ordering {
         self.hash.cmp(&key.hash).then_with(|| self.bytes.cmp(&key.bytes))
     }

@@ -160,7 +160,7 @@ fn everything_happens(backend: BackendChoice) {
 }
 
 fn everybody_reads(backend: BackendChoice) {
-    run(Spec { follower_reads: true, ..spec(5, backend) }, EVERYTHING, |_| {});
+    run(Spec { follower_reads: true, leader_threads: 2, ..spec(5, backend) }, EVERYTHING, |_| {});
 }
 
 /// Three to five vote. A change may meet any fault between any two of its steps, and is given up half-way.

@@ -58,6 +58,7 @@ fn run(backend: &str, rps: f64) -> Run {
             reads: None,
             no_leases: false,
             no_kernel_reads: false,
+            two_threads: false,
             apart: false,
             generators: None,
             mtu: None,

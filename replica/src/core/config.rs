@@ -81,6 +81,8 @@ pub struct ReplicaConfig {
     pub vow_ns_max: u64,
     /// Where this replica leads its kernel answers questions again (L14): what those are is noted.
     pub kernel_answers: bool,
+    /// Its leader is told that Prepares may come in trains (F12).
+    pub takes_trains: bool,
     /// As a follower it answers reads itself (L16).
     pub follower_reads: bool,
     /// By how much the time may be late at which the kernel says that it heard a leader: its clock moves in steps.
@@ -175,6 +177,7 @@ impl ReplicaConfig {
             vow_ns: 300 * MS,
             vow_ns_max: 300 * MS,
             kernel_answers: false,
+            takes_trains: false,
             follower_reads: false,
             clock_step_ns: 10 * MS,
             step_down_ns: 600 * MS,

@@ -17,6 +17,9 @@ impl<M: StateMachine> Replica<M> {
         if let Some(reach) = self.own_reach() {
             self.outbox.send(to, reach);
         }
+        if self.config.takes_trains {
+            self.outbox.send(to, PeerMessage::Trains);
+        }
         let ns = self.own_vow();
         if ns > 0 {
             self.outbox.send(to, PeerMessage::Vow { ns });

@@ -73,6 +73,7 @@ impl<M: StateMachine> Replica<M> {
                 self.on_reach(from, payload_bytes);
             }
             PeerMessage::Vow { ns } => self.vows.set(from, incarnation, ns),
+            PeerMessage::Trains => self.reach.takes_trains(from, incarnation),
             PeerMessage::Voters { who, members } => self.on_voters(from, incarnation, who, members),
             // What follows is only for those who introduced themselves: a late message of an earlier life
             // says nothing about this one.
@@ -131,6 +132,7 @@ impl<M: StateMachine> Replica<M> {
             | PeerMessage::Host { .. }
             | PeerMessage::Reach { .. }
             | PeerMessage::Vow { .. }
+            | PeerMessage::Trains
             | PeerMessage::Voters { .. }
             | PeerMessage::Founding { .. } => self.counters.ignored += 1,
         }

@@ -5,6 +5,7 @@
 //! nothing takes plain frames. Jumbo frames are for batches alone, and every member can take them, if only slowly and in fragments: so
 //! those of a log stay within reach when a member no longer asks for them.
 
+use super::batcher::Batching;
 use super::{Replica, Role};
 use crate::machine::StateMachine;
 use crate::wire::message::{PEER_MESSAGE_ROOM, TRAVEL_BYTES};
@@ -19,15 +20,22 @@ pub(super) struct Reach {
     most: usize,
     /// The others were told of something else once, and must hear of every change.
     told: bool,
+    /// The latest life in which each member has said that it takes trains of Prepares (F12).
+    trains: Vec<u32>,
 }
 
 impl Reach {
     pub fn new(members: usize, most: usize) -> Self {
-        Self { payload_bytes: vec![most; members], most, told: false }
+        Self { payload_bytes: vec![most; members], most, told: false, trains: vec![0; members] }
     }
 
     pub(super) fn add_member(&mut self) {
         self.payload_bytes.push(self.most);
+        self.trains.push(0);
+    }
+
+    pub(super) fn takes_trains(&mut self, member: ReplicaId, life: u32) {
+        self.trains[member.index()] = life.max(self.trains[member.index()]);
     }
 
     fn of(&self, member: ReplicaId) -> usize {
@@ -100,6 +108,15 @@ impl<M: StateMachine> Replica<M> {
         if let Role::Leader(leader) = &mut self.role {
             leader.batcher.set_payload_bytes_max(bytes);
         }
+    }
+
+    /// Whether Prepares that are ready together may leave as one packet: all members that are known take that. With one request a
+    /// Prepare each is a packet, too, as in the paper.
+    pub fn sends_trains(&self) -> bool {
+        let takes = |member| {
+            self.formation.incarnation(member).is_none_or(|life| life == self.reach.trains[member.index()])
+        };
+        self.is_leading() && self.config.batching == Batching::Auto && self.config.others().iter().all(takes)
     }
 
     /// The longest payload of a Prepare now: state transfer must be able to send it on.

@@ -131,6 +131,8 @@ pub struct ClusterConfig {
     pub kernel_reads: bool,
     /// A follower answers reads itself, those of its own process too, once it has what a quorum has.
     pub follower_reads: bool,
+    /// Threads that send a leader's Prepares: 1 or 2.
+    pub leader_threads: u8,
     /// Timeouts.
     pub timeouts: Timeouts,
     /// Slots of a replica's log, a power of two.
@@ -272,6 +274,7 @@ impl ClusterConfig {
             read_leases: true,
             kernel_reads: true,
             follower_reads: false,
+            leader_threads: 1,
             timeouts: Timeouts::default(),
             log_slots: LOG_SLOTS_DEFAULT,
             payload_bytes_max: if ipv6 { PAYLOAD_BYTES_MAX_IPV6 } else { PAYLOAD_BYTES_MAX_DEFAULT },

@@ -251,12 +251,13 @@ impl<M: StateMachine> Driver<M> {
         self.pace_transfer();
         self.act()?;
         self.send()?;
-        if self.plants.has(Plant::P23) {
-            self.renew_answers();
-        }
         if self.kernel_log.is_some() {
             // This thread writes the log: here it does so while the others' answers are on their way.
             self.look_at_storage(self.endpoint.now_ns())?;
+        }
+        self.answer_at_once()?;
+        if self.plants.has(Plant::P23) {
+            self.renew_answers();
         }
         self.answer_status()?;
         self.answer_monitor()?;
@@ -411,6 +412,17 @@ impl<M: StateMachine> Driver<M> {
             }
         }
         self.act()
+    }
+
+    /// What has its quorum by now is answered before more requests are taken: those would only make it wait, and its clients' next ones
+    /// may share their batch.
+    fn answer_at_once(&mut self) -> Result<(), DriverError> {
+        if self.has_acted() && self.endpoint.has_quorum() {
+            self.take_events(self.endpoint.now_ns(), 0)?;
+            self.act()?;
+            self.send()?;
+        }
+        Ok(())
     }
 
     fn sleep(&mut self, events: usize) -> Option<(Duration, Patience)> {

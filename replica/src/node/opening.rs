@@ -184,6 +184,7 @@ impl Opening {
         let needs_key = self.group.client_key_file.is_some();
         config.client_keys = config.keys.as_ref().filter(|_| needs_key).map(Keys::for_clients);
         let mut endpoint = Endpoint::open(config)?;
+        endpoint.send_on_two_threads(self.group.leader_threads > 1)?;
         if let Some(log) = &mut stored.kernel_log {
             endpoint.keep_log(log.path())?;
             if endpoint.logs_in_kernel() {
@@ -259,6 +260,7 @@ impl Opened {
         config.payload_bytes_max = group.payload_bytes_max as usize;
         config.jumbo_bytes_max = group.prepare_bytes_max() as usize;
         config.kernel_answers = endpoint.answers().is_some();
+        config.takes_trains = endpoint.takes_trains();
         config.follower_reads = group.follower_reads;
         config.recover_at_ns = endpoint.earlier_life_ends_ns();
         let (view, last_normal_view) = (persisted.view, persisted.last_normal_view);

@@ -105,6 +105,7 @@ impl Node {
                 ("sent", stats.socket.sent),
                 ("send_failed", stats.socket.send_failed),
                 ("parted", stats.socket.parted),
+                ("sent_beside", stats.socket.sent_beside),
                 ("received", stats.socket.received),
                 ("oversized", stats.socket.oversized),
                 ("logged_by_kernel", stats.logged_by_kernel),

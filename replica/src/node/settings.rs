@@ -181,6 +181,7 @@ fn check(old: &ClusterConfig, new: &ClusterConfig, me: ReplicaId) -> Result<(), 
         ("read_leases", old.read_leases != new.read_leases),
         ("kernel_reads", old.kernel_reads != new.kernel_reads),
         ("follower_reads", old.follower_reads != new.follower_reads),
+        ("leader_threads", old.leader_threads != new.leader_threads),
     ];
     // Those who joined later are known by their index alone.
     for member in 0..old.voters() {

@@ -24,6 +24,7 @@
 //! | Host | any, any | when they meet, and follower, leader, as the answer to a Fingerprint: clock and memory |
 //! | Reach | any, any | likewise, and when it changes, of one that less than usual reaches, or that asks for jumbo frames |
 //! | Vow | any, any | as Host: for how long nobody else gets a vote |
+//! | Trains | any, any | as Host: its sender takes several Prepares in one packet |
 //! | Voters | any, any | as Host: who votes, and that its sender knows that this can change |
 //! | Places, Place | any, any | each second, once a member came or moved by the log: how much is known of that, and the rest |
 //!
@@ -270,6 +271,8 @@ pub enum PeerMessage {
     },
     /// The answer of one who knows otherwise, for each.
     Place(super::place::Place),
+    /// "Prepares may come to me in trains" (F12), in this life.
+    Trains,
 }
 
 /// What a replica held when it left its last normal view.

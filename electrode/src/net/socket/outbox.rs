@@ -12,15 +12,24 @@ use super::joining::Joining;
 use crate::net::raw_addr::RawAddr;
 
 /// Bytes that leave as one at most: the stack counts them as one datagram before it cuts it apart.
-const JOINED_BYTES_MAX: usize = 60_000;
+pub(crate) const JOINED_BYTES_MAX: usize = 60_000;
 /// Datagrams that leave as one at most (UDP_MAX_SEGMENTS of older kernels).
 const JOINED_MAX: usize = 64;
+
+/// With which of its neighbours a datagram may leave as one.
+#[derive(Copy, Clone, PartialEq, Eq)]
+pub(super) enum Joins {
+    None,
+    Messages,
+    /// Those of the train that begins here in the arena: a program goes by the first one's header.
+    Train(usize),
+}
 
 /// One queued datagram: a range of the arena and where it goes.
 struct Queued {
     bytes: Range<usize>,
     to: RawAddr,
-    joins: bool,
+    joins: Joins,
 }
 
 pub(super) struct Outbox {
@@ -53,7 +62,7 @@ impl Outbox {
         start..self.arena.len()
     }
 
-    pub fn queue(&mut self, staged: &Range<usize>, to: SocketAddr, joins: bool) {
+    pub fn queue(&mut self, staged: &Range<usize>, to: SocketAddr, joins: Joins) {
         self.queue.push(Queued { bytes: staged.clone(), to: RawAddr::new(to), joins });
     }
 
@@ -87,6 +96,32 @@ impl Outbox {
         self.queue.iter().map(|queued| (queued.to.get(), &self.arena[queued.bytes.clone()]))
     }
 
+    /// Where each packet goes: a datagram, or several that leave as one.
+    pub fn packets(&self) -> impl Iterator<Item = SocketAddr> {
+        let next = |at: &usize| Some(at + self.joined(*at)).filter(|next| *next < self.len());
+        std::iter::successors((!self.is_empty()).then_some(0), next).map(|at| self.address(at))
+    }
+
+    /// [`BatchSocket::share`](super::BatchSocket::share).
+    pub fn share(
+        &mut self,
+        other: &mut Self,
+        mut part: impl FnMut(SocketAddr, &mut [u8], &mut [u8]) -> [bool; 2],
+    ) {
+        self.queue.retain(|Queued { bytes, to, joins }| {
+            let datagram = &mut self.arena[bytes.clone()];
+            let copy = other.stage(&[datagram]);
+            let [stays, goes] = part(to.get(), datagram, other.staged_mut(&copy));
+            if goes {
+                other.queue.push(Queued { bytes: copy, to: *to, joins: *joins });
+            } else {
+                other.ends.pop();
+                other.arena.truncate(copy.start);
+            }
+            stays
+        });
+    }
+
     pub fn clear(&mut self) {
         self.queue.clear();
         self.arena.clear();
@@ -100,13 +135,14 @@ impl Outbox {
     pub fn joined(&self, at: usize) -> usize {
         let first = &self.queue[at];
         let segment = first.bytes.len();
-        if at < self.apart || !first.joins || segment == 0 || !self.joining.is_on_for(&first.to) {
+        if at < self.apart || first.joins == Joins::None || segment == 0 || !self.joining.is_on_for(&first.to)
+        {
             return 1;
         }
         let mut n = 1;
         while n < JOINED_MAX
             && let Some(next) = self.queue.get(at + n)
-            && next.joins
+            && next.joins == first.joins
             && next.bytes.start == self.queue[at + n - 1].bytes.end
             && (1..=segment).contains(&next.bytes.len())
             && next.bytes.end - first.bytes.start <= JOINED_BYTES_MAX

@@ -148,7 +148,7 @@ pub fn names() {
     implements!(Interface: Send + Sync + Clone + Debug + Eq);
 
     let _ = |syscalls: u64, sent: u64, send_failed: u64, parted: u64, received: u64, oversized: u64| {
-        SocketStats { syscalls, sent, send_failed, parted, received, oversized }
+        SocketStats { syscalls, sent, send_failed, parted, received, oversized, sent_beside: 0 }
     };
     implements!(SocketStats: Send + Sync + Copy + Debug + Default + Eq);
 

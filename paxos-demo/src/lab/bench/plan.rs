@@ -47,6 +47,7 @@ fn settings(args: &BenchArgs) -> Vec<Setting> {
         reads: None,
         no_leases: false,
         no_kernel_reads: false,
+        two_threads: false,
         apart: args.apart,
         generators: Some(args.generators).filter(|count| *count > 1),
     };
@@ -78,23 +79,15 @@ pub fn optional<T: Copy>(values: &[T]) -> Vec<Option<T>> {
 
 /// What is compared is neighbours: backends, and each with itself under another promise.
 fn compared(args: &BenchArgs, setting: &Setting) -> Vec<(BackendChoice, OffloadChoice, Setting)> {
-    let mut compared = Vec::new();
-    for &durability in &args.durability {
-        for switch in &args.authentication {
-            for (leases, kernel) in args
-                .read_leases
-                .iter()
-                .flat_map(|leases| args.kernel_reads.iter().map(move |kernel| (leases, kernel)))
-            {
-                let (authentication, no_leases) = (*switch == Switch::On, *leases == Switch::Off);
-                let no_kernel_reads = *kernel == Switch::Off;
-                let setting = Setting { durability, authentication, no_leases, no_kernel_reads, ..*setting };
-                let backends = args.backends.iter().flat_map(|backend| offloads(args, *backend));
-                compared.extend(backends.map(|(backend, offloads)| (backend, offloads, setting)));
-            }
-        }
-    }
-    distinct(compared)
+    let settings = vary(vec![*setting], &args.durability, |s, durability| s.durability = durability);
+    let settings = vary(settings, &args.authentication, |s, keys| s.authentication = keys == Switch::On);
+    let settings = vary(settings, &args.read_leases, |s, leases| s.no_leases = leases == Switch::Off);
+    let settings = vary(settings, &args.kernel_reads, |s, kernel| s.no_kernel_reads = kernel == Switch::Off);
+    let settings =
+        vary(settings, &optional(&args.leader_threads), |s, threads| s.two_threads = threads == Some(2));
+    let backends = || args.backends.iter().flat_map(|backend| offloads(args, *backend));
+    let each = |setting| backends().map(move |(backend, offloads)| (backend, offloads, setting));
+    distinct(settings.into_iter().flat_map(each))
 }
 
 /// A backend with the offloads that were asked for, and perhaps with each alone.

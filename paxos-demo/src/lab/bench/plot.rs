@@ -243,6 +243,7 @@ fn common(setting: &Setting, varied: &str) -> String {
     parts.extend(apart.then(|| "sent apart".to_owned()));
     parts.extend(setting.generators.map(|count| format!("{count} generators")));
     parts.extend(no_kernel_reads.then(|| "no reads by the kernel".to_owned()));
+    parts.extend(setting.two_threads.then(|| "two threads".to_owned()));
     if varied != promises::VARIED {
         parts.push(format!("durability {durability}"));
         parts.extend(authentication.then(|| "keys".to_owned()));

@@ -75,6 +75,7 @@ pub fn measure(spec: &RunSpec, stop: &Stop, progress: &mut Progress) -> Result<M
     cluster_spec.mtu = spec.setting.mtu.unwrap_or(cluster_spec.mtu);
     cluster_spec.read_leases = !spec.setting.no_leases;
     cluster_spec.kernel_reads = !spec.setting.no_kernel_reads;
+    cluster_spec.leader_threads = 1 + u8::from(spec.setting.two_threads);
     if let Some(program) = &spec.program {
         cluster_spec.program.clone_from(program);
     }

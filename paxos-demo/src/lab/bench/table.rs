@@ -22,7 +22,7 @@ pub fn one_line(run: &Run) -> String {
 }
 
 /// Columns of [`comparison`]. One in which nothing is said is left out.
-const COLUMNS: [&str; 31] = [
+const COLUMNS: [&str; 33] = [
     "replicas",
     "clients",
     "batch",
@@ -37,6 +37,7 @@ const COLUMNS: [&str; 31] = [
     "kernel reads",
     "sent",
     "generators",
+    "leader threads",
     "backend",
     "requests/s",
     "p50 us",
@@ -54,6 +55,7 @@ const COLUMNS: [&str; 31] = [
     "x in memory",
     "x without leases",
     "x without kernel reads",
+    "x one thread",
 ];
 
 /// One row for each setting and backend: medians over the repeats, and ratios of pairs.
@@ -87,6 +89,7 @@ fn row(report: &Report, series: &Series<'_>, settings: &[Setting]) -> Vec<String
                 && (s.vs.as_str(), s.vs_authentication, s.vs_durability)
                     == (vs, without.authentication, without.durability)
                 && (s.vs_no_leases, s.vs_no_kernel_reads) == (without.no_leases, without.no_kernel_reads)
+                && s.vs_two_threads == without.two_threads
         })
     };
     let ratio = if series.backend == BASELINE { None } else { summary(BASELINE, setting) };
@@ -110,6 +113,7 @@ fn row(report: &Report, series: &Series<'_>, settings: &[Setting]) -> Vec<String
         unless_all(|s| !s.no_kernel_reads, if no_kernel_reads { "off" } else { "on" }.to_owned()),
         unless_all(|s| !s.apart, if apart { "apart" } else { "joined" }.to_owned()),
         setting.generators.map_or_else(String::new, |count| count.to_string()),
+        unless_all(|s| !s.two_threads, (1 + u8::from(setting.two_threads)).to_string()),
         series.name(),
         of(|r| r.throughput_rps, grouped),
         of(|r| r.latency_us.p50, short),
@@ -127,6 +131,7 @@ fn row(report: &Report, series: &Series<'_>, settings: &[Setting]) -> Vec<String
         to_itself(Setting { durability: Durability::Memory, ..setting }),
         to_itself(Setting { no_leases: true, ..setting }),
         to_itself(Setting { no_kernel_reads: true, ..setting }),
+        to_itself(Setting { two_threads: false, ..setting }),
     ]
 }
 

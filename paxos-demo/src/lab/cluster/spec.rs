@@ -36,6 +36,8 @@ pub struct Spec {
     pub kernel_reads: bool,
     /// Followers answer reads.
     pub follower_reads: bool,
+    /// Threads that send a leader's Prepares.
+    pub leader_threads: u8,
     /// The group's timeouts.
     pub timeouts: Timeouts,
     /// Slots of a replica's log.
@@ -74,6 +76,7 @@ impl Spec {
             batching: Batching::default(),
             read_leases: true,
             kernel_reads: true,
+            leader_threads: 1,
             follower_reads: false,
             timeouts: Timeouts::default(),
             log_slots: LOG_SLOTS_DEFAULT,

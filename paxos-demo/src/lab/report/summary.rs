@@ -98,6 +98,9 @@ pub struct Summary {
     /// Whether its leader's kernel answered none.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub vs_no_kernel_reads: bool,
+    /// Whether its leader sent on two threads.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub vs_two_threads: bool,
     /// What the runs had in common.
     #[serde(flatten)]
     pub setting: Setting,
@@ -116,8 +119,8 @@ pub struct Summary {
 }
 
 /// Median ratios, pair by pair, in the order of first appearance: of every backend to [`BASELINE`] in the same
-/// setting, then of every backend with keys to itself without, with a log on disk to itself without, and with read leases, and
-/// with reads by the kernel, likewise. A run without
+/// setting, then of every backend with keys to itself without, with a log on disk to itself without, and with read leases,
+/// with reads by the kernel, and with two threads, likewise. A run without
 /// a single answer has no ratio: its pair is left out, and `pairs` shows it.
 pub fn summarise(runs: &[Run]) -> Vec<Summary> {
     let all = series(runs);
@@ -137,6 +140,7 @@ pub fn summarise(runs: &[Run]) -> Vec<Summary> {
         .chain(to_itself(in_memory))
         .chain(to_itself(without_leases))
         .chain(to_itself(without_kernel_reads))
+        .chain(to_itself(|of| Setting { two_threads: false, ..of.setting }))
         .collect()
 }
 
@@ -151,6 +155,7 @@ fn compare(runs: &[Run], of: Series<'_>, vs: Series<'_>) -> Option<Summary> {
         vs_durability: vs.setting.durability,
         vs_no_leases: vs.setting.no_leases,
         vs_no_kernel_reads: vs.setting.no_kernel_reads,
+        vs_two_threads: vs.setting.two_threads,
         setting: of.setting,
         pairs: pairs.count(),
         throughput_ratio: pairs.median(|run| run.throughput_rps)?,

@@ -8,6 +8,7 @@ fn setting() -> Setting {
         reads: None,
         no_leases: false,
         no_kernel_reads: false,
+        two_threads: false,
         apart: false,
         generators: None,
         replicas: 5,

@@ -37,6 +37,7 @@ pub fn names() {
         reads: Vec::new(),
         read_leases: Vec::new(),
         kernel_reads: Vec::new(),
+        leader_threads: Vec::new(),
         apart: false,
         generators: 1,
         mtu: Vec::new(),

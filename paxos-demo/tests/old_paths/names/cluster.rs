@@ -118,6 +118,7 @@ pub fn names() {
         mtu: 1500,
         read_leases: true,
         kernel_reads: true,
+        leader_threads: 1,
         follower_reads: false,
         replicas,
         backend,

@@ -78,6 +78,7 @@ pub fn names() {
         log_level: Default::default(),
         read_leases: true,
         kernel_reads: true,
+        leader_threads: 1,
         follower_reads: false,
         group,
         replicas,

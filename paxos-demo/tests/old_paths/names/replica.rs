@@ -153,6 +153,7 @@ pub fn names() {
         vow_ns: 0,
         jumbo_bytes_max: 0,
         kernel_answers: false,
+        takes_trains: false,
         follower_reads: false,
         vow_ns_max: 0,
         clock_step_ns: 0,

@@ -1,6 +1,7 @@
 //! Members that get less than the others in one datagram.
 
 use super::*;
+use crate::core::batcher::Batching;
 use crate::wire::message::PEER_MESSAGE_ROOM;
 
 const SHORT: usize = 300;
@@ -158,4 +159,19 @@ fn what_clients_get_is_no_jumbo_frame() {
         (leader.reach.of_all(), leader.reach.chunk_bytes(id(0), id(1))),
         (400, 400 - PEER_MESSAGE_ROOM)
     );
+}
+
+#[test]
+fn trains_leave_once_every_member_takes_them_in_the_life_that_it_has() {
+    let mut leader = leading(3);
+    from(&mut leader, 0, 1, PeerMessage::Trains);
+    leader.on_peer_message(0, id(2), life(2) - 1, PeerMessage::Trains);
+    assert!(!leader.sends_trains(), "it may have gone back to an earlier release");
+    from(&mut leader, 0, 2, PeerMessage::Trains);
+    leader.on_old_message(0, id(2), life(2) - 1, PeerMessage::Trains);
+    assert!(leader.sends_trains());
+
+    let mut single = leading_with(ReplicaConfig { batching: Batching::One, ..config(0, 2) });
+    from(&mut single, 0, 1, PeerMessage::Trains);
+    assert!(!single.sends_trains());
 }

@@ -27,6 +27,7 @@ struct Raw {
     read_leases: Option<bool>,
     kernel_reads: Option<bool>,
     follower_reads: Option<bool>,
+    leader_threads: Option<Spanned<u8>>,
     log_slots: Option<Spanned<u32>>,
     payload_bytes_max: Option<Spanned<u32>>,
     mtu: Option<Spanned<u32>>,
@@ -177,6 +178,7 @@ fn validate(text: &str, raw: Raw, look_up: &mut LookUp<'_>) -> Result<ClusterCon
         read_leases: raw.read_leases.unwrap_or(true),
         kernel_reads: raw.kernel_reads.unwrap_or(true),
         follower_reads: raw.follower_reads.unwrap_or(false),
+        leader_threads: leader_threads(text, raw.leader_threads.as_ref())?,
         timeouts,
         log_slots,
         payload_bytes_max,
@@ -358,6 +360,16 @@ fn power_of_two(
     Ok(number)
 }
 
+fn leader_threads(text: &str, value: Option<&Spanned<u8>>) -> Result<u8, ConfigError> {
+    let Some(value) = value else { return Ok(1) };
+    match *value.get_ref() {
+        threads @ (1 | 2) => Ok(threads),
+        other => {
+            Err(ConfigError::at(text, value.span(), format!("leader_threads = {other}: must be 1 or 2")))
+        }
+    }
+}
+
 fn check_timeouts(timeouts: &Timeouts) -> Result<(), String> {
     let all = [
         ("resend_timeout_ms", timeouts.resend_timeout_ms),
@@ -423,6 +435,7 @@ pub(super) fn write(config: &ClusterConfig) -> String {
     let read_leases = if config.read_leases { "" } else { "read_leases = false\n" };
     let kernel_reads = if config.kernel_reads { "" } else { "kernel_reads = false\n" };
     let follower_reads = if config.follower_reads { "follower_reads = true\n" } else { "" };
+    let threads = if config.leader_threads > 1 { "leader_threads = 2\n" } else { "" };
     let mtu = if config.mtu == MTU_DEFAULT { String::new() } else { format!("mtu = {}\n", config.mtu) };
     let protected = if config.protected { "protected = true\n" } else { "" };
     let log_level =
@@ -436,7 +449,7 @@ pub(super) fn write(config: &ClusterConfig) -> String {
          log_slots = {} # power of two\n\
          payload_bytes_max = {}\n\
          quorum_window = {} # power of two\n\
-         {mtu}{read_leases}{kernel_reads}{follower_reads}{key_file}{protected}{log_level}\
+         {mtu}{read_leases}{kernel_reads}{follower_reads}{threads}{key_file}{protected}{log_level}\
          \n\
          [offloads]\n\
          broadcast = {broadcast}\n\

@@ -123,7 +123,7 @@ fn what_is_written_is_read() {
     let mut config = ClusterConfig::parse(GOOD).unwrap();
     assert!(!config.protected);
     (config.protected, config.read_leases, config.kernel_reads) = (true, false, false);
-    config.follower_reads = true;
+    (config.follower_reads, config.leader_threads) = (true, 2);
     config.log_level = LogLevel::Warn;
     assert_eq!(ClusterConfig::parse(&config.to_toml()).unwrap(), config);
 }
@@ -233,6 +233,13 @@ fn ipv6_leaves_less_room() {
     assert!(config.is_ipv6());
     assert_eq!(config.payload_bytes_max, 1372);
     refused(&v6.replace("group = 1", "group = 1\npayload_bytes_max = 1392"), 2, "IPv6");
+}
+
+#[test]
+fn a_leader_has_one_thread_or_two() {
+    for threads in [0, 3] {
+        assert!(refusal(&format!("leader_threads = {threads}\n{GOOD}")).1.contains("must be 1 or 2"));
+    }
 }
 
 #[test]

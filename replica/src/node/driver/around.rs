@@ -84,6 +84,7 @@ impl<M: StateMachine> Driver<M> {
 
     pub(super) fn look_around(&mut self) {
         self.replica.set_reach(self.endpoint.payload_bytes_whole());
+        self.endpoint.send_trains(self.replica.sends_trains());
         self.look_at_frames();
         self.look_for_refusals();
         self.look_for_vlans();

@@ -53,6 +53,7 @@ impl PeerMessage {
             | Self::Host { .. }
             | Self::Reach { .. }
             | Self::Vow { .. }
+            | Self::Trains
             | Self::Places { .. }
             | Self::Founding { .. } => true,
             Self::Place(place) => ops(&place.since) && place.member.index() < electrode::abi::MEMBERS_MAX,

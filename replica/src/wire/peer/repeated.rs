@@ -44,6 +44,7 @@ impl PeerMessage {
             | Self::Remembers { .. }
             | Self::Voters { .. }
             | Self::Place(_)
+            | Self::Trains
             | Self::Founding { asks: false, .. } => false,
         }
     }
