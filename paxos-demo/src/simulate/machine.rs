@@ -12,6 +12,7 @@ use electrode::words::mac_word;
 
 use super::bytecode::Object;
 use super::disk::Disk;
+use super::votes::File;
 use super::weather::Weather;
 use super::wire::MAC;
 use super::world::Frame;
@@ -107,6 +108,8 @@ pub(super) struct Machine {
     pub copy: Option<Copied>,
     /// The step of the key file that its process has read.
     pub key_step: u32,
+    /// What its cluster.toml knows of those who came by the log.
+    pub file: File,
     pub process: Process,
     pub fate: Fate,
     /// It lost its power since its process last ran: what was in files may be gone, and the kernel's log is.
@@ -148,6 +151,7 @@ impl Machine {
             disk: Disk::default(),
             copy: None,
             key_step: 0,
+            file: File::AsAtFirst,
             process: Process::Dead,
             fate: Fate::Returns,
             lost_power: false,

@@ -137,7 +137,7 @@ impl World {
         let hash = self.config.config_hash();
         let mut replica = ReplicaConfig::new(ReplicaId(node as u8), self.weather.voters(), incarnation, hash);
         replica.observers = self.listed_by(node) - self.weather.voters();
-        replica.kernel_answers = true;
+        (replica.kernel_answers, replica.takes_trains) = (true, true);
         replica.follower_reads = self.weather.follower_reads;
         replica.payload_bytes_max = self.config.payload_bytes_max as usize;
         replica.jumbo_bytes_max = self.weather.slot_bytes(node, incarnation);
@@ -310,6 +310,8 @@ pub(super) fn start(shared: &Shared, node: usize) {
         let mut driver = Driver::new(endpoint, replica, Box::new(storage), log_slots)?;
         driver.encode_with(Box::new(SimEncoder::new(shared.clone())));
         driver.observe(Box::new(Witnessed { shared: shared.clone(), node }));
+        let world = shared.clone();
+        driver.tell(move |notice| lock(&world).hear(node, notice));
         Ok::<_, DriverError>(Box::new(driver))
     }));
     let mut world = lock(shared);
@@ -373,6 +375,10 @@ pub(super) fn step(shared: &Shared, node: usize) {
         let leaves = leaves_by.is_some_and(|at| driver.hand_over() || driver.endpoint_mut().now_ns() >= at);
         if leaves {
             lock(shared).nodes[node].dies_in = Some(0);
+        }
+        let file = lock(shared).new_file(node, driver.replica().config().everybody());
+        if let Some(members) = file {
+            driver.locate(members)?;
         }
         votes::bring(&mut driver, &newcomers);
         if wish.is_some_and(|wish| wish.ask(&mut driver)) {

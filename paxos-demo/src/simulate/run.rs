@@ -17,7 +17,7 @@ use super::trace::Trace;
 use super::weather::{MS, US, Weather};
 use super::whole::Programs;
 use super::world::{Happening, Shared, World, lock};
-use electrode_replica::core::plant::{Plant, Plants};
+use electrode_replica::core::plant::Plants;
 use electrode_replica::node::config::{ClusterConfig, Durability};
 
 /// What a run is asked for.
@@ -73,12 +73,13 @@ pub fn run_seed(seed: u64, setting: &Setting) -> Outcome {
 /// Runs one seed with one kind of programs.
 pub(super) fn run_once(seed: u64, setting: &Setting) -> Outcome {
     let mut rng = Rng::with_seed(seed);
-    let mut weather = Weather::draw(&mut rng, setting.replicas, setting.durability);
+    let weather = Weather::draw(&mut rng, setting.replicas, setting.durability);
+    run_in(weather, rng, seed, setting)
+}
+
+/// The same in a weather of the caller's.
+pub(super) fn run_in(mut weather: Weather, rng: Rng, seed: u64, setting: &Setting) -> Outcome {
     weather.storm_ns = setting.storm_ms.map_or(weather.storm_ns, |ms| weather.storm_ns.min(ms * MS));
-    if setting.plants.has(Plant::P26) {
-        // It shows only where a leader's clock is slower than the others', and seldom there.
-        weather.fast_clocks = Some(!(1 << (seed % weather.members as u64)));
-    }
     let config = cluster_config(&weather);
     let mut trace = Trace::new(setting.trace);
     trace.line(0, |line| line.push_str(&format!("seed {seed}: {weather:?}")));

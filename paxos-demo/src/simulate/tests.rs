@@ -2,9 +2,13 @@
 //!
 //! `paxos-demo simulate --seeds N` is the longer run of the same.
 
+use fastrand::Rng;
+
 use super::command::run_seeds;
-use super::run::{Setting, run_seed};
+use super::run::{Setting, run_in, run_seed};
+use super::weather::{MS, Weather};
 use electrode_replica::core::plant::Plant;
+use electrode_replica::node::config::Durability;
 
 /// Seeds that are clean in every run of the tests.
 const SEEDS: u64 = 2000;
@@ -31,6 +35,23 @@ fn no_rule_is_broken() {
     let enough =
         [coverage.views, coverage.snapshots, coverage.played_back].iter().all(|times| *times > SEEDS);
     assert!(enough, "too little happened: {coverage:?}");
+}
+
+/// Two founders, two who come by the log, and directories that are lost: the founder that is left may know of nobody who lives.
+#[test]
+fn a_member_that_knows_nobody_who_is_left_asks_for_a_newer_file() {
+    let mut asked = 0;
+    for seed in 0..60 {
+        let mut rng = Rng::with_seed(seed);
+        let mut weather = Weather::draw(&mut rng, Some(4), Some(Durability::Process));
+        (weather.observers, weather.grows, weather.watches) = (2, true, false);
+        (weather.vote_every_ns, weather.gone_every_ns, weather.restore_every_ns) =
+            (60 * MS, 300 * MS, 30 * MS);
+        let outcome = run_in(weather, rng, seed, &Setting { trace: true, ..Setting::default() });
+        assert_eq!(outcome.violation.map(|violation| violation.to_string()), None, "seed {seed}");
+        asked += outcome.lines.iter().filter(|line| line.ends_with("gets a new cluster.toml")).count();
+    }
+    assert!(asked > 0, "no seed has come to that");
 }
 
 #[test]

@@ -9,6 +9,7 @@ use super::weather::MS;
 use super::world::World;
 use crate::driver::Driver;
 use electrode_replica::core::VoteChange;
+use electrode_replica::node::driver::Notice;
 
 /// How long somebody asks for a change.
 const PATIENCE_NS: u64 = 100 * MS;
@@ -21,6 +22,17 @@ pub(super) struct Wish {
     member: ReplicaId,
     votes: bool,
     until: u64,
+}
+
+/// The cluster.toml of a member.
+#[derive(Copy, Clone, Debug, PartialEq, Eq)]
+pub(super) enum File {
+    /// It names those who were there when the member came.
+    AsAtFirst,
+    /// The member has asked its operator for a newer one.
+    Doubted,
+    /// It names all.
+    Whole,
 }
 
 impl World {
@@ -63,7 +75,29 @@ impl World {
 
     /// How many members stand in the configuration of one.
     pub(super) fn listed_by(&self, node: usize) -> usize {
-        if self.weather.grows { self.weather.voters().max(node + 1) } else { self.weather.members }
+        let is_old = self.weather.grows && self.nodes[node].file != File::Whole;
+        if is_old { self.weather.voters().max(node + 1) } else { self.weather.members }
+    }
+
+    /// The operator reads what a member says.
+    pub(super) fn hear(&mut self, node: usize, notice: Notice<'_>) {
+        let file = &mut self.nodes[node].file;
+        if *file == File::AsAtFirst && matches!(notice, Notice::Warning(text) if text.contains("member save"))
+        {
+            *file = File::Doubted;
+        }
+    }
+
+    /// A new file for a member that has asked for one and knows only the first `known` members. It gets it only if all of those are lost: it
+    /// has to learn the rest from any that is left (M7).
+    pub(super) fn new_file(&mut self, node: usize, known: usize) -> Option<Vec<SocketAddr>> {
+        let is_alone = || (0..known).all(|other| other == node || self.nodes[other].fate != Fate::Returns);
+        if !self.calm || self.nodes[node].file != File::Doubted || !is_alone() {
+            return None;
+        }
+        self.nodes[node].file = File::Whole;
+        self.trace.line(self.now, |line| line.push_str(&format!("r{node} gets a new cluster.toml")));
+        Some(self.config.replicas.clone())
     }
 
     /// Who is to come by the log, now or earlier.

@@ -54,6 +54,8 @@ struct Rare {
     fast_clocks: Option<u32>,
     jumbo: bool,
     follower_reads: bool,
+    /// Where no clocks are drawn: one is slow, as a leader's has to be for its lease to outlast the others' vows.
+    slow_clock: Option<usize>,
 }
 
 impl Rare {
@@ -85,6 +87,7 @@ impl Rare {
             fast_clocks: (rng.u8(0..4) == 0).then_some(rng.u32(..)),
             jumbo: rng.u8(0..6) == 0,
             follower_reads: rng.u8(0..4) == 0,
+            slow_clock: (rng.u8(0..3) > 0).then_some(rng.usize(..)),
         }
     }
 }
@@ -238,7 +241,9 @@ impl Weather {
             grows: rare.grows && rare.vote_every_ns > 0,
             watches: rare.watches && rare.gone_every_ns == 0,
             wrong_clock: rare.wrong_clock,
-            fast_clocks: rare.fast_clocks,
+            fast_clocks: rare
+                .fast_clocks
+                .or(rare.slow_clock.map(|slow| !(1 << (slow % members.unwrap_or(drawn))))),
             jumbo: rare.jumbo,
             follower_reads: rare.follower_reads,
             away_ns_max: [5 * MS, 60 * MS, 300 * MS][rng.usize(0..3)],

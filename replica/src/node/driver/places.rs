@@ -35,7 +35,7 @@ impl<M: StateMachine> Driver<M> {
     }
 
     /// Has endpoint, replica and the clients of this process go by a file that says `listed`, or changes nothing. Says who has moved.
-    pub(super) fn locate(&mut self, listed: Vec<SocketAddr>) -> electrode::Result<Vec<String>> {
+    pub fn locate(&mut self, listed: Vec<SocketAddr>) -> electrode::Result<Vec<String>> {
         let (me, before) = (self.replica.config().me.index(), self.endpoint.members().to_vec());
         let mut members = self.replica.places().locate(&listed);
         let own = std::mem::replace(&mut members[me], before[me]);
