@@ -213,8 +213,11 @@ static __always_inline bool elec_is_for_table(const struct elec_ask *ask, bool l
 	return mark == ELEC_WRITE_MARK && ELEC_ASK_COPY(ask->about) == 1;
 }
 
-/* Makes the payload the answer to what was asked, a message of `n` bytes. Returns its length, or 0. */
-__noinline int elec_tell(__u32 n)
+/*
+ * Makes the payload the answer to what was asked, a message of `n` bytes. Returns its length, or 0. Inlined, for 6.1
+ * counts every call as 32 bytes of stack at least, and the calls that lead through here take all 512.
+ */
+static __always_inline int elec_tell(__u32 n)
 {
 	struct elec_scratch *scratch = elec_scratch_get();
 	__u32 words = (n + 7) / 8;

@@ -36,11 +36,10 @@ struct elec_seal {
 
 struct elec_frame {
 	__u32 bytes; /* of the whole frame */
-	__u32 pseudo; /* folded sum of the UDP pseudo-header */
 	__u32 payload_at; /* in the frame */
-	__u32 carried; /* bytes behind the header: the payload, and what fills it up */
-	__u32 behind; /* datagrams that follow this one in its train (F12) */
-	bool joined; /* the frame holds several datagrams */
+	__u16 carried; /* bytes behind the header: the payload, and what fills it up */
+	__u8 others; /* datagrams that the frame holds besides this one (F12) */
+	__u8 behind; /* those of them that follow it */
 	bool partial; /* UDP checksum is the pseudo-header's alone: a virtual peer left it to the device */
 	struct elec_l3 l3;
 	struct elec_l4 l4;
@@ -143,11 +142,11 @@ static __always_inline int elec_check_header(struct elec_frame *f)
  */
 static __always_inline int elec_parse(void *ctx, bool xdp, __u32 bytes, __u32 nth, struct elec_frame *f)
 {
-	__u32 l4 = elec_l4_off(), at = l4 + sizeof(struct udphdr), ip_bytes, udp_bytes, length, each;
+	__u32 l4 = elec_l4_off(), at = l4 + sizeof(struct udphdr), ip_bytes, udp_bytes, length;
 	int verdict;
 
 	f->bytes = bytes;
-	f->behind = 0;
+	f->others = f->behind = 0;
 	if (elec_read(ctx, xdp, 0, &f->l3.eth, l4))
 		return ELEC_PASS_FOREIGN;
 
@@ -178,16 +177,18 @@ static __always_inline int elec_parse(void *ctx, bool xdp, __u32 bytes, __u32 nt
 
 	/* Datagrams that no device has cut apart, or that one has joined, look like one with a length of its own. */
 	length = udp_bytes - sizeof(struct udphdr);
-	each = xdp ? 0 : ((struct __sk_buff *)ctx)->gso_size;
-	f->joined = each && each < length;
-	if (f->joined) {
-		__u32 last = (length - 1) / each;
+	if (!xdp) {
+		/* The same way for one datagram and for many: the verifier would go each to its end. No size is the largest. */
+		__u32 each = (__u16)(((struct __sk_buff *)ctx)->gso_size - 1) + 1;
+		__u32 others = (length - 1) / each;
 
-		if (last >= ELEC_TRAIN_MAX || nth > last)
+		if (others >= ELEC_TRAIN_MAX || nth > others)
 			return ELEC_PASS_FRAMING;
-		f->behind = last - nth;
+		f->others = others;
+		f->behind = others - nth;
 		at += nth * each;
-		length = nth < last ? each : length - nth * each;
+		length -= nth * each;
+		length = length < each ? length : each;
 	}
 	f->payload_at = at + ELEC_HDR_BYTES;
 	f->carried = length - ELEC_HDR_BYTES;
@@ -196,7 +197,7 @@ static __always_inline int elec_parse(void *ctx, bool xdp, __u32 bytes, __u32 nt
 	else
 		verdict = elec_check_header(f);
 	/* F12: Prepares, or nothing. */
-	return f->joined && (verdict >= 0 || f->l4.hdr.kind != ELEC_KIND_PREPARE) ? ELEC_PASS_FRAMING : verdict;
+	return (verdict >= 0 || f->l4.hdr.kind != ELEC_KIND_PREPARE) && f->others ? ELEC_PASS_FRAMING : verdict;
 }
 
 /* Sum of `n` bytes in the scratch, at least one. Behind them, up to a multiple of four, there are zeros. */
@@ -226,15 +227,14 @@ static __always_inline int elec_admit_checksum(void *ctx, bool xdp, struct elec_
 	__u32 n = f->carried, zero = 0;
 	struct elec_scratch *s;
 
-	f->pseudo = elec_fold(pseudo);
-	f->partial = f->l4.udp.check == f->pseudo;
+	f->partial = f->l4.udp.check == elec_fold(pseudo);
 	if (f->partial)
 		return -1;
 	/* The device has verified it. */
 	if (!xdp && bpf_csum_level(ctx, BPF_CSUM_LEVEL_QUERY) >= 0)
 		return -1;
 	/* Datagrams that are joined have no sums of their own. */
-	if (f->joined)
+	if (f->others)
 		return ELEC_PASS_FRAMING;
 
 	sum = pseudo + elec_sum(&f->l4, sizeof(f->l4));

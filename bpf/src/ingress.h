@@ -8,7 +8,7 @@
 #include "quorum.h"
 #include "tail.h"
 
-enum elec_go { ELEC_GO_PASS, ELEC_GO_DROP, ELEC_GO_REPLY };
+enum elec_go { ELEC_GO_PASS, ELEC_GO_DROP, ELEC_GO_REPLY, ELEC_GO_ON };
 
 static __always_inline bool elec_from_member(struct elec_frame *f, const struct elec_member *m)
 {
@@ -157,26 +157,30 @@ __noinline int elec_take_tc(struct __sk_buff *skb, __u32 nth)
 	return skb->vlan_present ? ELEC_PASS_FOREIGN : elec_take(skb, false, skb->len, nth);
 }
 
+/* Counts what became of one, and says what becomes of the frame. Likewise a function of its own. */
+__noinline int elec_count_taken(__u32 taken, __u32 nth)
+{
+	__u32 behind = taken >> ELEC_BEHIND_SHIFT;
+	int verdict = elec_between(0, taken & ((1 << ELEC_BEHIND_SHIFT) - 1), ELEC_VERDICTS - 1);
+	enum elec_go go = elec_go_of(verdict);
+
+	elec_count_many(verdict, go == ELEC_GO_PASS ? 1 + behind : 1);
+	if (go != ELEC_GO_PASS)
+		return behind ? ELEC_GO_ON : go;
+	/* What was judged already goes up with the rest. */
+	if (nth)
+		elec_count_many(ELEC_PASS_FRAMING, nth);
+	return go;
+}
+
 /* F12: a train is its Prepares, one after the other, up to the first that is the process's. Then all of it is. */
 static __always_inline enum elec_go elec_ingress_tc(struct __sk_buff *skb)
 {
-	for (__u32 nth = 0; nth < ELEC_TRAIN_MAX; nth++) {
-		__u32 taken = elec_take_tc(skb, nth), behind = taken >> ELEC_BEHIND_SHIFT;
-		int verdict = taken & ((1 << ELEC_BEHIND_SHIFT) - 1);
-		enum elec_go go = elec_go_of(verdict);
+	enum elec_go go = ELEC_GO_ON;
 
-		if (go == ELEC_GO_PASS) {
-			elec_count_many(verdict, 1 + behind);
-			/* What was judged already goes up with the rest. */
-			if (nth)
-				elec_count_many(ELEC_PASS_FRAMING, nth);
-			return go;
-		}
-		elec_count(verdict);
-		if (!behind)
-			return go;
-	}
-	return ELEC_GO_PASS;
+	for (__u32 nth = 0; nth < ELEC_TRAIN_MAX && go == ELEC_GO_ON; nth++)
+		go = elec_count_taken(elec_take_tc(skb, nth), nth);
+	return go;
 }
 
 #endif
