@@ -51,7 +51,7 @@ struct elec_carrier {
 	__u16 datagrams; /* several in a train, which the device cuts apart */
 };
 
-/* A member that the carrier does not reach is remembered in its first round: user space sends again (L6, L7). */
+/* A member that the carrier does not reach is remembered in its (first) round: user space sends again (L6, L7). */
 static __always_inline void elec_missed(const struct elec_carrier *carrier, __u32 peer, enum elec_verdict why)
 {
 	__u32 index = carrier->last & (elec_params.window - 1);

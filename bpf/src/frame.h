@@ -196,7 +196,9 @@ static __always_inline int elec_parse(void *ctx, bool xdp, __u32 bytes, __u32 nt
 		verdict = ELEC_PASS_MALFORMED;
 	else
 		verdict = elec_check_header(f);
-	/* F12: Prepares, or nothing. */
+	/* F12: Prepares, or nothing; and no ack is left out that somebody waits for. */
+	if (f->behind && !(f->l4.hdr.flags & ELEC_FLAG_ACK_LATER))
+		return ELEC_PASS_FRAMING;
 	return (verdict >= 0 || f->l4.hdr.kind != ELEC_KIND_PREPARE) && f->others ? ELEC_PASS_FRAMING : verdict;
 }
 

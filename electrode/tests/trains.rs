@@ -2,14 +2,18 @@
 
 mod common;
 
+use std::mem::offset_of;
+use std::ops::RangeInclusive;
+
 use common::actor::{Actor, Prepare, payload_of};
 use common::broadcaster::{count, everybody_but_me, leader, payloads, receivers, resolve, skip_greeting};
 use common::capture::{Capture, Tap};
+use common::foreign::{Foreign, Place};
 use common::group::{Seen, commit_together, group, keys, members, open, round};
 use common::hosts::fabric;
-use common::privileged;
 use common::raw::set_option;
-use electrode::abi::{TRAIN_MAX, Verdict};
+use common::{has_tcx, privileged};
+use electrode::abi::{FLAG_ACK_LATER, Header, TRAIN_MAX, Verdict};
 use electrode::config::{Backend, Hook, UdpSend};
 use electrode::fabric::{Fabric, Family};
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
@@ -108,6 +112,23 @@ fn trains_for_different_members_stay_apart() {
     assert_eq!(got, [&[1, 2][..], &[1, 2, 3, 4], &[3, 4]]);
 }
 
+#[test]
+fn who_misses_a_train_has_missed_all_its_rounds() {
+    let name = "who_misses_a_train_has_missed_all_its_rounds";
+    if !privileged(name) || !has_tcx(name) {
+        return;
+    }
+    let fabric = fabric(4, Family::V4);
+    let (mut leader, _receivers) = (leader(&fabric, 4), receivers(&fabric, 4));
+    resolve(&mut leader, everybody_but_me(4));
+    let _filter = Foreign::dropping(fabric.host(0).netns(), Place::TcxEgress, members(&fabric, 4)[2]);
+    leader.send_trains(true);
+    (1..=3).for_each(|op| leader.elec_broadcast(&round(4, op, 0, 1), b"op").unwrap());
+    leader.flush().unwrap();
+    let missed = [3, 2, 1, 3].map(|op| leader.take_missed(OpNumber(op)).mask());
+    assert_eq!(missed, [0b100, 0b100, 0b100, 0]);
+}
+
 /// A follower with keys and 16 slots, and somebody who plays its leader.
 struct Played {
     leader: Actor,
@@ -126,8 +147,14 @@ impl Played {
     }
 
     /// Ops of two digits have payloads of one length.
-    fn cars(&self, ops: impl IntoIterator<Item = u64>) -> Vec<Vec<u8>> {
-        ops.into_iter().map(|op| self.leader.datagram(&Prepare::op(op))).collect()
+    fn cars(&self, ops: RangeInclusive<u64>) -> Vec<Vec<u8>> {
+        let car = |op| {
+            let mut datagram = self.leader.datagram(&Prepare::op(op));
+            datagram[offset_of!(Header, flags)] = if op < *ops.end() { FLAG_ACK_LATER } else { 0 };
+            keys().seal(&mut datagram);
+            datagram
+        };
+        ops.clone().map(car).collect()
     }
 
     fn send(&self, cars: &[Vec<u8>]) {
@@ -189,4 +216,9 @@ fn what_the_program_cannot_take_comes_to_the_process_with_all_the_rest() {
     played.send(&cars);
     assert_eq!(played.takes(49).messages, [payload_of(99)]);
     played.leader.acks_up_to(49);
+
+    // Each of them wants an ack.
+    played.send(&[played.cars(50..=50), played.cars(51..=51)].concat());
+    played.takes(51);
+    assert_eq!(played.follower.stats().unwrap().kernel(Verdict::PassFraming), 4 + 1 + 4 + 2);
 }

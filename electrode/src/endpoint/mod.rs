@@ -344,7 +344,7 @@ impl Endpoint {
 
     /// L7: peers that the carrier of the round ending in `op` did not reach; each is told once.
     pub fn take_missed(&mut self, op: OpNumber) -> ReplicaSet {
-        self.path.take_missed(op)
+        self.train.missed.remove(&op).unwrap_or_else(|| self.path.take_missed(op))
     }
 
     /// Hands over what has happened, without waiting: datagrams until there are `budget` of them (what one system call

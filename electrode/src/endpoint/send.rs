@@ -15,7 +15,7 @@ use crate::types::{OpNumber, ReplicaId, ReplicaSet};
 use crate::wire::Batch;
 use crate::words::GateState;
 
-/// Prepares that share one ack at most: how much a lost one delays.
+/// A burst of so many Prepares takes no more, nor a train: how much a lost ack delays.
 const BURST_MAX: usize = 16;
 
 /// One broadcast in the socket's arena: what the carrier takes, and what leaves by itself. Either may be empty.
@@ -59,13 +59,12 @@ impl Endpoint {
     /// A Prepare that is a packet of its own.
     pub(super) fn queue_prepare(&mut self, round: &Round, header: Header, payload: &[u8]) {
         let staged = self.queue_to(header, payload, round.targets);
-        self.join_burst(round, staged);
+        self.join_burst(round, 1, staged);
     }
 
     /// What leaves together needs one ack: each Prepare of a burst but the last is acknowledged with it. Who
-    /// got the earlier one must get the later one too.
-    pub(super) fn join_burst(&mut self, round: &Round, staged: Staged) {
-        let mut count = 1;
+    /// got the earlier one must get the later one too. A train is `count` of them, of which the last is `staged`.
+    pub(super) fn join_burst(&mut self, round: &Round, mut count: usize, staged: Staged) {
         if let Some(before) = self.burst.take()
             && !round.independent
             && before.count < BURST_MAX
@@ -75,7 +74,7 @@ impl Endpoint {
             for staged in before.staged.iter().filter(|staged| !staged.is_empty()) {
                 self.socket.staged_mut(staged)[offset_of!(Header, flags)] |= FLAG_ACK_LATER;
             }
-            count = before.count + 1;
+            count += before.count;
         }
         self.burst = Some(Burst { staged, last: round.last, targets: round.targets, count });
     }
@@ -90,7 +89,7 @@ impl Endpoint {
         let targets = targets.intersection(self.config.peers());
         self.queue_train();
         let staged = self.queue_each(header, payload, targets);
-        self.join_burst(&Round { targets, ..*round }, [0..0, staged]);
+        self.join_burst(&Round { targets, ..*round }, 1, [0..0, staged]);
         Ok(())
     }
 
@@ -291,6 +290,7 @@ impl Endpoint {
             }
             self.socket.flush().map_err(Error::io("sendmmsg"))?;
             self.refusals.settle(&self.config.members, self.socket.refused());
+            self.note_missed_trains();
             if let Some(met) = self.path.carriers_met() {
                 self.stats.carriers_lost += self.carriers.settle(met);
             }

@@ -4,15 +4,16 @@
 //! A device cuts into equal lengths, so the shorter ones are filled up. Which length that is, is known when the last one has come:
 //! until then they wait here.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use zerocopy::IntoBytes;
 
 use super::{Endpoint, Round};
-use crate::abi::{FLAG_FILLED, HEADER_BYTES, Header, JUMBO_MTU, TRAIN_MAX};
+use crate::abi::{FLAG_ACK_LATER, FLAG_FILLED, HEADER_BYTES, Header, JUMBO_MTU, TRAIN_MAX};
 use crate::config::{Backend, Hook, UdpSend};
 use crate::net::socket::JOINED_BYTES_MAX;
-use crate::types::ReplicaSet;
+use crate::types::{OpNumber, ReplicaSet};
 
 /// Of a datagram at most this part means nothing.
 const FILLED_PART: usize = 4;
@@ -26,12 +27,16 @@ struct Car {
     payload: Range<usize>,
 }
 
-/// The Prepares that wait for more.
+/// The Prepares that wait for more, and what became of those before them.
 #[derive(Debug, Default)]
 pub(super) struct Train {
     is_on: bool,
     cars: Vec<Car>,
     payloads: Vec<u8>,
+    /// Rounds that carriers take with the next flush, each behind the first round of its train.
+    carried: Vec<(OpNumber, OpNumber)>,
+    /// Who has missed them, until that is told.
+    pub missed: BTreeMap<OpNumber, ReplicaSet>,
 }
 
 impl Train {
@@ -86,7 +91,7 @@ impl Endpoint {
         }
         let mut train = std::mem::take(&mut self.train);
         if train.cars.len() > 1 && train.longest() <= self.payload_bytes_whole() {
-            self.queue_cars(&train);
+            self.queue_cars(&mut train);
         } else {
             for Car { round, header, payload } in &train.cars {
                 self.queue_prepare(round, *header, &train.payloads[payload.clone()]);
@@ -98,24 +103,45 @@ impl Endpoint {
     }
 
     /// As a single Prepare: by one carrier, and to each whom that does not reach.
-    fn queue_cars(&mut self, train: &Train) {
-        let mut singly = train.cars[0].round.targets.intersection(self.config.peers());
-        let mut carried = Default::default();
+    fn queue_cars(&mut self, train: &mut Train) {
+        let (count, first) = (train.cars.len(), train.cars[0].round);
+        let mut singly = first.targets.intersection(self.config.peers());
+        let mut last = [0..0, 0..0];
         if let Some((to, reached)) = self.carrier_for(singly, train.longest()) {
-            carried = self.stage_cars(train, reached);
-            self.socket.queue_train(&carried[..train.cars.len()], to);
-            self.carriers.send_along(train.cars.len() - 1);
+            let staged = self.stage_cars(train, reached);
+            self.socket.queue_train(&staged[..count], to);
+            self.carriers.send_along(count - 1);
             train.cars.iter().for_each(|car| self.note_carried(&car.header, reached));
-            singly = singly.difference(reached);
+            train.carried.extend(train.cars.iter().map(|car| (first.last, car.round.last)));
+            (singly, last[0]) = (singly.difference(reached), staged[count - 1].clone());
         }
-        let single = if singly.is_empty() { Default::default() } else { self.stage_cars(train, singly) };
-        for peer in singly.iter() {
-            self.socket.queue_train(&single[..train.cars.len()], self.config.members[peer.index()]);
+        if !singly.is_empty() {
+            let staged = self.stage_cars(train, singly);
+            for peer in singly.iter() {
+                self.socket.queue_train(&staged[..count], self.config.members[peer.index()]);
+            }
+            self.refusals.ask(singly);
+            train.cars.iter().for_each(|car| self.note_sent(&car.header, singly));
+            last[1] = staged[count - 1].clone();
         }
-        self.refusals.ask(singly);
-        for ((car, carried), single) in train.cars.iter().zip(carried).zip(single) {
-            self.note_sent(&car.header, singly);
-            self.join_burst(&car.round, [carried, single]);
+        self.join_burst(&Round { last: train.cars[count - 1].round.last, ..first }, count, last);
+    }
+
+    /// L7, after a flush: the program notes in a train's first round who has missed it, which holds for all.
+    pub(super) fn note_missed_trains(&mut self) {
+        let Train { carried, missed, .. } = &mut self.train;
+        let mut peers = ReplicaSet::EMPTY;
+        for (first, op) in carried.drain(..) {
+            if op == first {
+                peers = self.path.take_missed(first);
+            }
+            if !peers.is_empty() {
+                missed.insert(op, peers);
+            }
+        }
+        // Of a caller who never asks.
+        while missed.len() > self.config.quorum_window as usize {
+            missed.pop_first();
         }
     }
 
@@ -125,7 +151,8 @@ impl Endpoint {
         std::array::from_fn(|nth| {
             let Some(car) = train.cars.get(nth) else { return 0..0 };
             let filling = &FILLING[..if nth < last { longest - car.payload.len() } else { 0 }];
-            let flags = if filling.is_empty() { 0 } else { FLAG_FILLED };
+            let flags = if nth < last { FLAG_ACK_LATER } else { 0 }
+                | if filling.is_empty() { 0 } else { FLAG_FILLED };
             let header = Header { flags, targets: targets.mask().into(), ..car.header };
             self.socket.stage(&[header.as_bytes(), &train.payloads[car.payload.clone()], filling])
         })

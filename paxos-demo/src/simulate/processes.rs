@@ -18,7 +18,7 @@ use super::keys;
 use super::machine::{ANSWERS, Fate, OFFLOADS, Process, memory};
 use super::run::panic_message;
 use super::transport::SimTransport;
-use super::votes;
+use super::votes::{self, File};
 use super::watched_path::WatchedPath;
 use super::weather::{MS, PAYLOAD_BYTES, Times, US};
 use super::whole::Programs;
@@ -252,6 +252,9 @@ pub(super) fn start(shared: &Shared, node: usize) {
     machine.key_step = key_step;
     machine.life = life;
     machine.attached = true;
+    if machine.file == File::Doubted {
+        machine.file = File::AsAtFirst;
+    }
     if machine.fate == (Fate::BeginsAnew { wiped: false }) {
         machine.fate = Fate::BeginsAnew { wiped: true };
         machine.disk = Disk::default();

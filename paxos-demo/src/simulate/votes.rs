@@ -29,7 +29,7 @@ pub(super) struct Wish {
 pub(super) enum File {
     /// It names those who were there when the member came.
     AsAtFirst,
-    /// The member has asked its operator for a newer one.
+    /// The member has asked its operator for a newer one, in this life.
     Doubted,
     /// It names all.
     Whole,
@@ -82,7 +82,8 @@ impl World {
     /// The operator reads what a member says.
     pub(super) fn hear(&mut self, node: usize, notice: Notice<'_>) {
         let file = &mut self.nodes[node].file;
-        if *file == File::AsAtFirst && matches!(notice, Notice::Warning(text) if text.contains("member save"))
+        if *file == File::AsAtFirst
+            && matches!(notice, Notice::Warning(text) if text.contains("give it the cluster.toml"))
         {
             *file = File::Doubted;
         }

@@ -243,7 +243,7 @@ impl<M: StateMachine> Driver<M> {
                 return Ok(None);
             }
         }
-        let events = self.poll()?;
+        let mut events = self.poll()?;
         self.tick();
         self.attend();
         self.grant_wishes()?;
@@ -255,7 +255,10 @@ impl<M: StateMachine> Driver<M> {
             // This thread writes the log: here it does so while the others' answers are on their way.
             self.look_at_storage(self.endpoint.now_ns())?;
         }
-        self.answer_at_once()?;
+        if self.has_acted() && self.endpoint.has_quorum() {
+            // More requests would only make it wait, and its clients' next ones may share their batch.
+            events += self.answer_at_once()?;
+        }
         if self.plants.has(Plant::P23) {
             self.renew_answers();
         }
@@ -414,15 +417,15 @@ impl<M: StateMachine> Driver<M> {
         self.act()
     }
 
-    /// What has its quorum by now is answered before more requests are taken: those would only make it wait, and its clients' next ones
-    /// may share their batch.
-    fn answer_at_once(&mut self) -> Result<(), DriverError> {
-        if self.has_acted() && self.endpoint.has_quorum() {
-            self.take_events(self.endpoint.now_ns(), 0)?;
-            self.act()?;
-            self.send()?;
-        }
-        Ok(())
+    /// Answers what has its quorum by now, without a look at the socket. How many events that were.
+    fn answer_at_once(&mut self) -> Result<usize, DriverError> {
+        self.way.since = self.endpoint.now_ns();
+        self.look_at_storage(self.way.since)?;
+        let events = self.take_events(self.way.since, 0)?;
+        self.read();
+        self.act()?;
+        self.send()?;
+        Ok(events)
     }
 
     fn sleep(&mut self, events: usize) -> Option<(Duration, Patience)> {

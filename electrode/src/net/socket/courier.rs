@@ -1,6 +1,6 @@
 //! A second thread that sends a part of each flush, by the same socket and at the same time as the first.
 //!
-//! Whoever takes the lock first sends that part, so a thread that sleeps, or has no CPU, is not waited for. A flush ends when both parts
+//! Whoever takes the lock first sends that part, so the second thread is waited for only once it has begun. A flush ends when both parts
 //! have left: nothing overtakes, and whoever flushes knows at once what was refused.
 
 use std::io;

@@ -84,15 +84,8 @@ impl<M: StateMachine> Driver<M> {
         self.attend();
         self.act()?;
         self.send()?;
-        let mut events = 0;
-        if self.has_acted() && (self.endpoint.rounds_in_flight() > 0 || self.replica.is_storing()) {
-            self.way.since = self.endpoint.now_ns();
-            self.look_at_storage(self.way.since)?;
-            events = self.take_events(self.way.since, 0)?;
-            self.read();
-            self.act()?;
-            self.send()?;
-        }
+        let waits = self.endpoint.rounds_in_flight() > 0 || self.replica.is_storing();
+        let events = if self.has_acted() && waits { self.answer_at_once()? } else { 0 };
         self.inbox.inside.iter_mut().for_each(Inside::tell);
         Ok(self.sleep(events).filter(|_| self.has_acted()))
     }
