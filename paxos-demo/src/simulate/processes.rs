@@ -53,7 +53,8 @@ impl Observer for Witnessed {
 
     fn action(&mut self, action: &Action) {
         let mut world = lock(&self.shared);
-        let true_time_ms = Clock::Virtual(world.clock()).unix_ms();
+        // A leader counts on from what it heard last of a clock, with its own, which may be fast.
+        let true_time_ms = Clock::Virtual(world.clock()).unix_ms() + world.weather.gained_ms(world.now);
         let (now, node) = (world.now, self.node);
         if let Action::OpenGate { role: GateRole::Lead, view, .. } = action {
             let alone = leads_alone(&world, node, *view);

@@ -276,6 +276,11 @@ impl Weather {
         now * self.speed_of(node) / 1000
     }
 
+    /// By how much the fastest clock is ahead at this time.
+    pub(super) fn gained_ms(&self, now: u64) -> u64 {
+        self.fast_clocks.map_or(0, |_| now * DRIFT / 1000 / MS)
+    }
+
     /// Room of a replica's log slots in one of its lives.
     pub(super) fn slot_bytes(&self, node: usize, incarnation: u32) -> usize {
         PAYLOAD_BYTES[usize::from(self.jumbo && !(incarnation as usize + node).is_multiple_of(8))]
