@@ -51,7 +51,7 @@ boot_pair() {
 pair_passed() {
     local said name
     said=$work/$(pair_name "$1" "$2")/said
-    for name in '0 result leader' '1 result followers' '1 result takeover'; do
+    for name in '0 result leader' '1 result followers' '1 result load' '1 result takeover'; do
         grep -q "^$name ok" "$said" || return 1
     done
     ! grep -q FAILED "$said"
