@@ -47,12 +47,14 @@ pub(super) fn seeds() -> Vec<Vec<u8>> {
 fn run(input: &[u8]) {
     let Ok((header, payload)) = bounded(0, || wire::parse(input)) else { return };
     assert_eq!(header.as_bytes(), &input[..abi::HEADER_BYTES], "the header is the bytes that came");
-    assert_eq!(payload, &input[abi::HEADER_BYTES..], "the payload is the bytes that came");
+    assert!(input[abi::HEADER_BYTES..].starts_with(payload), "the payload is the bytes that came");
     assert_eq!(payload.len(), usize::from(header.payload_bytes.get()));
 
-    // Lengths agree exactly: neither one byte less nor one more is this datagram.
-    assert!(wire::parse(&input[..input.len() - 1]).is_err());
-    assert!(wire::check(header, payload.len() + 1).is_err());
+    // One byte less is never this datagram, and one more only where a Prepare says that it is filled up (F12).
+    let (bytes, is_filled) = (abi::HEADER_BYTES + payload.len(), header.flags & abi::FLAG_FILLED != 0);
+    assert!(wire::parse(&input[..bytes - 1]).is_err());
+    assert_eq!(wire::check(header, payload.len() + 1).is_ok(), is_filled);
+    assert!(if is_filled { header.kind() == Some(Kind::Prepare) } else { bytes == input.len() });
 
     let kind = header.kind().expect("a known kind was accepted");
     if kind == Kind::Message {
