@@ -10,8 +10,8 @@ use crate::clock::gave_way;
 use crate::error::{Error, Result};
 use crate::words::GateState;
 
-/// Events since the last sleep that still are a dialogue, where one follows the other. Measured: with 1 a leader with 16
-/// clients that batches was a fifth slower, with 20 sockets with 64 clients a tenth.
+/// Events since the last sleep that still are a dialogue, where one follows the other. Over sockets looking pays for no more: under load
+/// a nap gathers more for the next poll, and so for each wake-up of a follower.
 const QUIET_EVENTS: usize = 4;
 
 /// What a sleeping follower wants to be woken for. Datagrams always wake.
@@ -101,11 +101,11 @@ impl Endpoint {
         self.state == GateState::Lead && self.leader.would_complete(&*self.path)
     }
 
-    /// Looks for `time` without sleeping; whether there is something to poll. For a `quiet` dialogue only
-    /// ([`QUIET_EVENTS`]): under load a nap gathers more for the next poll. Gives way to whoever
-    /// else wants the CPU.
-    fn look(&mut self, quiet: bool, time: Duration) -> bool {
-        if time.is_zero() || !quiet || self.state == GateState::Follow {
+    /// Looks for `time` without sleeping, where that pays; whether there is something to poll. Gives way to whoever else wants the CPU.
+    fn look(&mut self, time: Duration) -> bool {
+        let events = std::mem::take(&mut self.events_since_wait);
+        let pays = events > 0 && (events <= QUIET_EVENTS || self.path.appends());
+        if time.is_zero() || !pays || self.state == GateState::Follow {
             return false;
         }
         let fd = self.fd().as_raw_fd();
@@ -132,8 +132,7 @@ impl Endpoint {
         if self.wait.is_none() {
             return Ok(false);
         }
-        let quiet = (1..=QUIET_EVENTS).contains(&std::mem::take(&mut self.events_since_wait));
-        Ok(!self.look(quiet, look_max.min(self.config.busy_poll)) && self.arm(patience))
+        Ok(!self.look(look_max.min(self.config.busy_poll)) && self.arm(patience))
     }
 
     /// All that [`Endpoint::wait`] does after it has slept: disarms the doorbells, and looks now and then whether the network has changed.
