@@ -5,7 +5,7 @@ use std::io::{self, Read};
 use std::time::{Duration, Instant};
 
 /// Work between two offers.
-const SLICE: Duration = Duration::from_micros(50);
+const SLICE: Duration = Duration::from_micros(15);
 /// Others get so much more time by offers than the work has had: beside a program that never sleeps it must not fall behind.
 const ADVANCE: Duration = Duration::from_millis(2);
 /// What is read between two looks at the clock.
@@ -91,7 +91,7 @@ mod tests {
     #[test]
     fn a_program_that_never_sleeps_gets_half_of_the_time() {
         assert_eq!(offers(10, 2 * ADVANCE), 1);
-        // A second of work.
-        assert_eq!(offers(20_000, Duration::from_millis(10)), 101);
+        let second = Duration::from_secs(1).div_duration_f64(SLICE) as u32;
+        assert_eq!(offers(second, Duration::from_millis(10)), 101);
     }
 }
