@@ -6,6 +6,7 @@ use std::ops::Range;
 
 use zerocopy::IntoBytes;
 
+use super::train::{Datagram, longest};
 use super::{Endpoint, Round, role_name};
 use crate::abi::{FLAG_ACK_LATER, Header};
 use crate::backend::RoundSlot;
@@ -51,20 +52,20 @@ impl Endpoint {
         self.leader.begin(*round);
         let header = self.prepare_header(round, payload.len());
         if !self.board_train(round, header, payload) {
-            self.queue_prepare(round, header, payload);
+            self.queue_prepares(round, &[(header, payload)]);
         }
         Ok(())
     }
 
-    /// A Prepare that is a packet of its own.
-    pub(super) fn queue_prepare(&mut self, round: &Round, header: Header, payload: &[u8]) {
-        let staged = self.queue_to(header, payload, round.targets);
-        self.join_burst(round, 1, staged);
+    /// One packet for each target of `round`, which has the ops of all these Prepares.
+    pub(super) fn queue_prepares(&mut self, round: &Round, prepares: &[Datagram<'_>]) {
+        let staged = self.queue_to(prepares, round.targets);
+        self.join_burst(round, prepares.len(), staged);
     }
 
     /// What leaves together needs one ack: each Prepare of a burst but the last is acknowledged with it. Who
     /// got the earlier one must get the later one too. A train is `count` of them, of which the last is `staged`.
-    pub(super) fn join_burst(&mut self, round: &Round, mut count: usize, staged: Staged) {
+    fn join_burst(&mut self, round: &Round, mut count: usize, staged: Staged) {
         if let Some(before) = self.burst.take()
             && !round.independent
             && before.count < BURST_MAX
@@ -88,7 +89,7 @@ impl Endpoint {
         let header = self.prepare_header(round, payload.len());
         let targets = targets.intersection(self.config.peers());
         self.queue_train();
-        let staged = self.queue_each(header, payload, targets);
+        let staged = self.queue_each(&[(header, payload)], targets);
         self.join_burst(&Round { targets, ..*round }, 1, [0..0, staged]);
         Ok(())
     }
@@ -128,7 +129,7 @@ impl Endpoint {
         }
         let header = self.origin.commit(self.view, self.epoch, commit, targets);
         let header = self.counted(header);
-        self.queue_to(header, &[], targets);
+        self.queue_to(&[(header, &[])], targets);
         Ok(())
     }
 
@@ -178,7 +179,7 @@ impl Endpoint {
         self.check_message(payload)?;
         let header = self.origin.message(self.view, targets, payload.len() as u16);
         let header = self.counted(header);
-        self.queue_to(header, payload, targets);
+        self.queue_to(&[(header, payload)], targets);
         Ok(())
     }
 
@@ -191,25 +192,22 @@ impl Endpoint {
 
     /// One copy for all who can be reached by one, single ones for the rest: a peer whose neighbour is
     /// unresolved gets a unicast send, which resolves it (L7). The stack also cuts what the way does not hold.
-    fn queue_to(&mut self, header: Header, payload: &[u8], targets: ReplicaSet) -> Staged {
+    fn queue_to(&mut self, datagrams: &[Datagram<'_>], targets: ReplicaSet) -> Staged {
         self.queue_train();
         let targets = targets.intersection(self.config.peers());
-        let Some((to, reached)) = self.carrier_for(targets, payload.len()) else {
-            return [0..0, self.queue_each(header, payload, targets)];
+        let Some((to, reached)) = self.carrier_for(targets, longest(datagrams)) else {
+            return [0..0, self.queue_each(datagrams, targets)];
         };
-        let header = Header { targets: reached.mask().into(), ..header };
-        let carried = self.socket.stage(&[header.as_bytes(), payload]);
-        self.socket.queue(&carried, to);
-        self.note_carried(&header, reached);
-        [carried, self.queue_each(header, payload, targets.difference(reached))]
+        let packet = self.stage_packet(datagrams, reached);
+        self.socket.queue_cut(&packet.all, packet.each, to);
+        self.carriers.send_along(datagrams.len() - 1);
+        self.stats.carriers += datagrams.len() as u64;
+        self.stats.carried += (datagrams.len() * reached.len()) as u64;
+        [packet.last, self.queue_each(datagrams, targets.difference(reached))]
     }
 
     /// Where a carrier goes, if one is to, and which of `targets` it reaches.
-    pub(super) fn carrier_for(
-        &mut self,
-        targets: ReplicaSet,
-        bytes: usize,
-    ) -> Option<(SocketAddr, ReplicaSet)> {
+    fn carrier_for(&mut self, targets: ReplicaSet, bytes: usize) -> Option<(SocketAddr, ReplicaSet)> {
         // One copy needs no clone: the socket does it as well.
         if bytes > self.payload_bytes_whole() || targets.len() < 2 || self.refusals.take_due() {
             return None;
@@ -219,31 +217,26 @@ impl Endpoint {
         (reached.len() > 1 && self.carriers.may_send()).then_some((to, reached))
     }
 
-    pub(super) fn note_carried(&mut self, header: &Header, to: ReplicaSet) {
-        self.stats.carriers += 1;
-        self.stats.carried += to.len() as u64;
-        self.note_sent(header, to);
-    }
-
-    /// A datagram that names those whom it is for, and a send for each of them. They share one, and so its tag:
-    /// what the carrier takes names others, for the program makes a copy for each that it names.
-    pub(super) fn queue_each(&mut self, header: Header, payload: &[u8], targets: ReplicaSet) -> Range<usize> {
-        let (narrow, bytes) = self.paths.too_long_for(payload, targets);
-        if !narrow.is_empty() {
-            self.queue_pieces(&header, payload, bytes, narrow);
+    /// A packet that names those whom it is for, and a send for each of them. They share one, and so its tags:
+    /// what the carrier takes names others, for the program makes a copy for each that it names. Returns its last datagram.
+    pub(super) fn queue_each(&mut self, datagrams: &[Datagram<'_>], mut targets: ReplicaSet) -> Range<usize> {
+        // A train has nothing that is too long for anybody.
+        if let [(header, payload)] = datagrams {
+            let (narrow, bytes) = self.paths.too_long_for(payload, targets);
+            if !narrow.is_empty() {
+                self.queue_pieces(header, payload, bytes, narrow);
+            }
+            targets = targets.difference(narrow);
         }
-        let targets = targets.difference(narrow);
         if targets.is_empty() {
             return 0..0;
         }
-        let header = Header { targets: targets.mask().into(), ..header };
-        let staged = self.socket.stage(&[header.as_bytes(), payload]);
+        let packet = self.stage_packet(datagrams, targets);
         for peer in targets.iter() {
-            self.socket.queue(&staged, self.config.members[peer.index()]);
+            self.socket.queue_cut(&packet.all, packet.each, self.config.members[peer.index()]);
         }
         self.refusals.ask(targets);
-        self.note_sent(&header, targets);
-        staged
+        packet.last
     }
 
     pub(super) fn note_sent(&mut self, header: &Header, to: ReplicaSet) {

@@ -20,7 +20,7 @@ impl Endpoint {
             return Err(Error::Role { what: "asking for tails", needs: "follow", is: role_name(self.state) });
         }
         let targets = targets.intersection(self.config.peers());
-        self.queue_each(self.origin.ask_tail(self.view, number, targets), &[], targets);
+        self.queue_each(&[(self.origin.ask_tail(self.view, number, targets), &[])], targets);
         Ok(self.tail())
     }
 
@@ -49,7 +49,8 @@ impl Endpoint {
         let expected = |peer: ReplicaId| self.incarnations[peer.index()];
         let sender = rules::admit_peer(me, &self.config.members, expected, header, from)?;
         if kind == Kind::AskTail {
-            self.queue_each(wire::tail(header, me, life, self.tail()), &[], ReplicaSet::EMPTY.with(sender));
+            let tail = wire::tail(header, me, life, self.tail());
+            self.queue_each(&[(tail, &[])], ReplicaSet::EMPTY.with(sender));
         } else if header.first.get() == u64::from(life) && header.targets.get() == 1 << me.0 {
             f(Event::Tail { view: self.view, sender, number: header.round_tag.get(), last: header.last() });
         } else {

@@ -19,6 +19,22 @@ use crate::types::{OpNumber, ReplicaSet};
 const FILLED_PART: usize = 4;
 static FILLING: [u8; JUMBO_MTU / FILLED_PART] = [0; _];
 
+/// A header and its payload.
+pub(super) type Datagram<'a> = (Header, &'a [u8]);
+
+/// Of their payloads.
+pub(super) fn longest(datagrams: &[Datagram<'_>]) -> usize {
+    datagrams.iter().map(|(_, payload)| payload.len()).max().unwrap_or(0)
+}
+
+/// One datagram, or those of a train, in the socket's arena.
+pub(super) struct Packet {
+    pub all: Range<usize>,
+    /// Length of each but the last.
+    pub each: usize,
+    pub last: Range<usize>,
+}
+
 /// One Prepare of a train.
 #[derive(Debug)]
 struct Car {
@@ -33,8 +49,8 @@ pub(super) struct Train {
     is_on: bool,
     cars: Vec<Car>,
     payloads: Vec<u8>,
-    /// Rounds that carriers take with the next flush, each behind the first round of its train.
-    carried: Vec<(OpNumber, OpNumber)>,
+    /// Rounds that leave with the next flush, each behind the first round of its train.
+    queued: Vec<(OpNumber, OpNumber)>,
     /// Who has missed them, until that is told.
     pub missed: BTreeMap<OpNumber, ReplicaSet>,
 }
@@ -90,48 +106,27 @@ impl Endpoint {
             return;
         }
         let mut train = std::mem::take(&mut self.train);
-        if train.cars.len() > 1 && train.longest() <= self.payload_bytes_whole() {
-            self.queue_cars(&mut train);
-        } else {
-            for Car { round, header, payload } in &train.cars {
-                self.queue_prepare(round, *header, &train.payloads[payload.clone()]);
-            }
+        let prepares: [Datagram<'_>; TRAIN_MAX] = std::array::from_fn(|nth| {
+            let car = train.cars.get(nth).unwrap_or(&train.cars[0]);
+            (car.header, &train.payloads[car.payload.clone()])
+        });
+        // The way may have become narrower since they came.
+        let together = if train.longest() <= self.payload_bytes_whole() { TRAIN_MAX } else { 1 };
+        for (cars, prepares) in train.cars.chunks(together).zip(prepares.chunks(together)) {
+            let (first, last) = (cars[0].round, cars[cars.len() - 1].round.last);
+            self.queue_prepares(&Round { last, ..first }, &prepares[..cars.len()]);
+            train.queued.extend(cars.iter().map(|car| (first.last, car.round.last)));
         }
         train.cars.clear();
         train.payloads.clear();
         self.train = train;
     }
 
-    /// As a single Prepare: by one carrier, and to each whom that does not reach.
-    fn queue_cars(&mut self, train: &mut Train) {
-        let (count, first) = (train.cars.len(), train.cars[0].round);
-        let mut singly = first.targets.intersection(self.config.peers());
-        let mut last = [0..0, 0..0];
-        if let Some((to, reached)) = self.carrier_for(singly, train.longest()) {
-            let staged = self.stage_cars(train, reached);
-            self.socket.queue_train(&staged[..count], to);
-            self.carriers.send_along(count - 1);
-            train.cars.iter().for_each(|car| self.note_carried(&car.header, reached));
-            train.carried.extend(train.cars.iter().map(|car| (first.last, car.round.last)));
-            (singly, last[0]) = (singly.difference(reached), staged[count - 1].clone());
-        }
-        if !singly.is_empty() {
-            let staged = self.stage_cars(train, singly);
-            for peer in singly.iter() {
-                self.socket.queue_train(&staged[..count], self.config.members[peer.index()]);
-            }
-            self.refusals.ask(singly);
-            train.cars.iter().for_each(|car| self.note_sent(&car.header, singly));
-            last[1] = staged[count - 1].clone();
-        }
-        self.join_burst(&Round { last: train.cars[count - 1].round.last, ..first }, count, last);
-    }
-
     /// L7, after a flush: the program notes in a train's first round who has missed it, which holds for all.
     pub(super) fn note_missed_trains(&mut self) {
-        let Train { carried, missed, .. } = &mut self.train;
+        let Train { queued, missed, .. } = &mut self.train;
         let mut peers = ReplicaSet::EMPTY;
-        for (first, op) in carried.drain(..) {
+        for (first, op) in queued.drain(..) {
             if op == first {
                 peers = self.path.take_missed(first);
             }
@@ -145,16 +140,20 @@ impl Endpoint {
         }
     }
 
-    /// Their datagrams, which name these targets.
-    fn stage_cars(&mut self, train: &Train, targets: ReplicaSet) -> [Range<usize>; TRAIN_MAX] {
-        let (longest, last) = (train.longest(), train.cars.len() - 1);
-        std::array::from_fn(|nth| {
-            let Some(car) = train.cars.get(nth) else { return 0..0 };
-            let filling = &FILLING[..if nth < last { longest - car.payload.len() } else { 0 }];
-            let flags = if nth < last { FLAG_ACK_LATER } else { 0 }
-                | if filling.is_empty() { 0 } else { FLAG_FILLED };
-            let header = Header { flags, targets: targets.mask().into(), ..car.header };
-            self.socket.stage(&[header.as_bytes(), &train.payloads[car.payload.clone()], filling])
-        })
+    /// Stages one datagram, or those of a train, for these targets, and counts them as sent.
+    pub(super) fn stage_packet(&mut self, datagrams: &[Datagram<'_>], targets: ReplicaSet) -> Packet {
+        let (longest, mut start, mut last) = (longest(datagrams), None, 0..0);
+        for (nth, (header, payload)) in (1..).zip(datagrams) {
+            let mut header = Header { targets: targets.mask().into(), ..*header };
+            let mut filling = &FILLING[..0];
+            if nth < datagrams.len() {
+                filling = &FILLING[..longest - payload.len()];
+                header.flags |= FLAG_ACK_LATER | if filling.is_empty() { 0 } else { FLAG_FILLED };
+            }
+            last = self.socket.stage(&[header.as_bytes(), payload, filling]);
+            start.get_or_insert(last.start);
+            self.note_sent(&header, targets);
+        }
+        Packet { all: start.unwrap_or(0)..last.end, each: HEADER_BYTES + longest, last }
     }
 }

@@ -148,9 +148,11 @@ impl BatchSocket {
         self.lane.outbox.queue(staged, to, Joins::Messages);
     }
 
-    /// Queues datagrams that were staged one after the other, and that leave as one and with no others.
-    pub(crate) fn queue_train(&mut self, staged: &[Range<usize>], to: SocketAddr) {
-        staged.iter().for_each(|car| self.lane.outbox.queue(car, to, Joins::Train(staged[0].start)));
+    /// Queues datagrams that were staged one after the other, all but the last of `each` bytes. They leave as one, and with no others.
+    pub(crate) fn queue_cut(&mut self, staged: &Range<usize>, each: usize, to: SocketAddr) {
+        for start in staged.clone().step_by(each) {
+            self.lane.outbox.queue(&(start..staged.end.min(start + each)), to, Joins::Train(staged.start));
+        }
     }
 
     /// A staged datagram, for a change before it leaves.
