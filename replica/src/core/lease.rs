@@ -30,27 +30,6 @@ pub(super) struct Vow {
     forgiven: Option<View>,
 }
 
-/// What the others owe to this one, as they said: each for as long as it lives.
-#[derive(Debug)]
-pub(super) struct Vows(Vec<(u32, u64)>);
-
-impl Vows {
-    pub(super) fn new(members: usize) -> Self {
-        Self(vec![(0, 0); members])
-    }
-
-    pub(super) fn add_member(&mut self) {
-        self.0.push((0, 0));
-    }
-
-    pub(super) fn set(&mut self, member: ReplicaId, incarnation: u32, ns: u64) {
-        let known = &mut self.0[member.index()];
-        if incarnation >= known.0 {
-            *known = (incarnation, ns);
-        }
-    }
-}
-
 /// How long a leader may answer reads by itself.
 #[derive(Debug, Default)]
 pub(super) struct Lease {
@@ -176,10 +155,8 @@ impl<M: StateMachine> Replica<M> {
         let Role::Leader(leader) = &mut self.role else { return };
         let Some((op, sent_at)) = leader.lease.evidence.filter(|(op, _)| *op <= self.commit) else { return };
         let owed = |peer: ReplicaId| {
-            let (incarnation, ns) = self.vows.0.get(peer.index()).copied().unwrap_or_default();
-            let counts =
-                leader.resender.holds(peer, op) && self.formation.incarnation(peer) == Some(incarnation);
-            if counts { ns.min(vow_ns_max) } else { 0 }
+            let ns = self.vows.in_life(peer, self.formation.incarnation(peer));
+            ns.filter(|_| leader.resender.holds(peer, op)).map_or(0, |ns| ns.min(vow_ns_max))
         };
         let mut vows: Vec<u64> = electorate.voters().without(me).iter().map(owed).collect();
         vows.sort_unstable_by(|a, b| b.cmp(a));

@@ -73,7 +73,7 @@ impl<M: StateMachine> Replica<M> {
                 self.on_reach(from, payload_bytes);
             }
             PeerMessage::Vow { ns } => self.vows.set(from, incarnation, ns),
-            PeerMessage::Trains => self.reach.takes_trains(from, incarnation),
+            PeerMessage::Trains => self.trains.set(from, incarnation, ()),
             PeerMessage::Voters { who, members } => self.on_voters(from, incarnation, who, members),
             // What follows is only for those who introduced themselves: a late message of an earlier life
             // says nothing about this one.

@@ -87,6 +87,7 @@ mod recent;
 mod recovery;
 mod repeats;
 mod resend;
+mod said;
 mod settings;
 mod start;
 mod suspicion;
@@ -126,15 +127,15 @@ use gate::{Freezing, Intent};
 use gifts::Donor;
 use handover::Handover;
 use leader::Leader;
-use lease::{Vow, Vows};
+use lease::Vow;
 use past::Pasts;
 use reach::Reach;
 use recovery::Recovery;
+use said::Said;
 use stages::Stages;
 use std::collections::BTreeMap;
 use suspicion::Silence;
 use view_change::ViewChange;
-use votes::Changeable;
 
 /// A deadline that never comes.
 const NEVER: u64 = u64::MAX;
@@ -183,13 +184,16 @@ pub struct Replica<M> {
     stages: Stages,
     reach: Reach,
     clocks: Clocks,
-    /// Who knows that voters can change.
-    changeable: Changeable,
+    /// Who knows that voters can change, and how many members its cluster.toml has.
+    changeable: Said<u8>,
     /// Who votes, as others say.
     heard_electorate: Option<Electorate>,
     placing: places::Placing,
     vow: Vow,
-    vows: Vows,
+    /// Nanoseconds that the others owe to this one.
+    vows: Said<u64>,
+    /// Who takes trains of Prepares (F12).
+    trains: Said<()>,
     /// Since this op, at the latest, a leader was not as this replica.
     diverged: Option<OpNumber>,
     /// Snapshots in a row that could not be used.

@@ -20,22 +20,15 @@ pub(super) struct Reach {
     most: usize,
     /// The others were told of something else once, and must hear of every change.
     told: bool,
-    /// The latest life in which each member has said that it takes trains of Prepares (F12).
-    trains: Vec<u32>,
 }
 
 impl Reach {
     pub fn new(members: usize, most: usize) -> Self {
-        Self { payload_bytes: vec![most; members], most, told: false, trains: vec![0; members] }
+        Self { payload_bytes: vec![most; members], most, told: false }
     }
 
     pub(super) fn add_member(&mut self) {
         self.payload_bytes.push(self.most);
-        self.trains.push(0);
-    }
-
-    pub(super) fn takes_trains(&mut self, member: ReplicaId, life: u32) {
-        self.trains[member.index()] = life.max(self.trains[member.index()]);
     }
 
     fn of(&self, member: ReplicaId) -> usize {
@@ -114,7 +107,8 @@ impl<M: StateMachine> Replica<M> {
     /// Prepare each is a packet, too, as in the paper.
     pub fn sends_trains(&self) -> bool {
         let takes = |member| {
-            self.formation.incarnation(member).is_none_or(|life| life == self.reach.trains[member.index()])
+            let life = self.formation.incarnation(member);
+            life.is_none() || self.trains.in_life(member, life).is_some()
         };
         self.is_leading() && self.config.batching == Batching::Auto && self.config.others().iter().all(takes)
     }

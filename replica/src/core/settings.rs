@@ -35,6 +35,7 @@ impl<M: StateMachine> Replica<M> {
         self.clocks.add_member();
         self.changeable.add_member();
         self.vows.add_member();
+        self.trains.add_member();
         self.suspects.push(NEVER);
         match &mut self.role {
             Role::Leader(leader) => {

@@ -5,15 +5,15 @@ use super::{
     ReplicaConfig, ReplicaConfigError, Role, Silence, Stored,
 };
 use crate::core::arena::Arena;
-use crate::core::lease::{Vow, Vows};
+use crate::core::lease::Vow;
 use crate::core::log::{Log, LogEntry, NotContiguous};
 use crate::core::past::Pasts;
 use crate::core::plant::Plant;
 use crate::core::reach::Reach;
+use crate::core::said::Said;
 use crate::core::service::Service;
 use crate::core::snapshot::SnapshotError;
 use crate::core::status::Counters;
-use crate::core::votes::Changeable;
 use crate::machine::{Maker, StateMachine};
 use bytes::Bytes;
 use electrode::types::{OpNumber, View};
@@ -108,11 +108,12 @@ impl<M: StateMachine> Replica<M> {
             tell_progress_at: 0,
             reach: Reach::new(config.everybody(), config.payload_bytes_max),
             clocks: Clocks::new(config.everybody()),
-            changeable: Changeable::new(config.everybody()),
+            changeable: Said::new(config.everybody()),
             heard_electorate: None,
             placing: Default::default(),
             vow: Vow::default(),
-            vows: Vows::new(config.everybody()),
+            vows: Said::new(config.everybody()),
+            trains: Said::new(config.everybody()),
             diverged: None,
             bad_snapshots: 0,
             suspects: vec![NEVER; config.everybody()],

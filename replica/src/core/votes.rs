@@ -112,27 +112,6 @@ pub enum Obstacle {
     Last(ReplicaId),
 }
 
-/// The lives in which members said that they know of changes, and how many members their cluster.toml has.
-#[derive(Debug)]
-pub(super) struct Changeable(Vec<(u32, u8)>);
-
-impl Changeable {
-    pub fn new(members: usize) -> Self {
-        Self(vec![(0, 0); members])
-    }
-
-    pub(super) fn add_member(&mut self) {
-        self.0.push((0, 0));
-    }
-
-    pub fn set(&mut self, member: ReplicaId, incarnation: u32, members: u8) {
-        let known = &mut self.0[member.index()];
-        if incarnation >= known.0 {
-            *known = (incarnation, members);
-        }
-    }
-}
-
 impl<M: StateMachine> Replica<M> {
     /// Gives a member a vote, or takes it, as far as that can be done now. With `only_tries` nothing is changed.
     pub fn change_vote(&mut self, now: u64, member: ReplicaId, votes: bool, only_tries: bool) -> VoteChange {
@@ -220,7 +199,7 @@ impl<M: StateMachine> Replica<M> {
             return Some(Obstacle::Last(member));
         }
         let is_stranger = |to: &ReplicaId| {
-            voters.contains(member) && usize::from(self.changeable.0[to.index()].1) <= member.index()
+            voters.contains(member) && usize::from(self.changeable.last(*to)) <= member.index()
         };
         if let Some(to) =
             self.config.others().iter().filter(|other| self.answers_now(*other)).find(is_stranger)
@@ -289,7 +268,7 @@ impl<M: StateMachine> Replica<M> {
 
     /// Whether a member has said, in the life in which it was met last, that it knows of changes.
     pub(super) fn knows_of_changes(&self, member: ReplicaId) -> bool {
-        self.formation.incarnation(member) == Some(self.changeable.0[member.index()].0)
+        self.changeable.in_life(member, self.formation.incarnation(member)).is_some()
     }
 
     /// Whether this leader heard a member lately.
