@@ -247,3 +247,25 @@ fn no_carrier_is_ever_on_the_wire() {
 fn eth0_index() -> u32 {
     electrode::Interface::all().unwrap().into_iter().find(|i| i.name == "eth0").unwrap().index
 }
+
+#[test]
+fn a_route_for_multicast_changes_nothing_on_the_wire() {
+    if !privileged("a_route_for_multicast_changes_nothing_on_the_wire") {
+        return;
+    }
+    let fabric = fabric(N, Family::V4);
+    fabric.route_multicast().unwrap();
+    let routes = fabric.host(0).netns().run(|| std::fs::read_to_string("/proc/thread-self/net/route"));
+    assert!(routes.unwrap().unwrap().contains("eth0\t000000E0"));
+    let mut leader = broadcaster(&fabric);
+    let receivers: Vec<_> = (1..N).map(|i| socket(fabric.host(i), PORT)).collect();
+    resolve(&mut leader);
+    receivers.iter().for_each(|r| drop(receive(r, DEADLINE).unwrap()));
+
+    let wire = Capture::new(fabric.switch(), "port0", Tap::Wire);
+    leader.broadcast_message(peers(), b"to all").unwrap();
+    leader.flush().unwrap();
+    assert_eq!(leader.stats().unwrap().kernel(Verdict::CloneSent), 3);
+    assert!(receivers.iter().all(|receiver| receive_all(receiver).len() == 1));
+    assert!(!wire.frames().iter().any(|frame| frame.bytes[0] == 1), "a multicast hardware address");
+}

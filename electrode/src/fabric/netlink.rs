@@ -1,7 +1,7 @@
 //! The few requests to the kernel's routing socket that a fabric needs, one connection a namespace.
 
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::{AsFd, AsRawFd};
 
 use futures_util::TryStreamExt;
@@ -12,7 +12,7 @@ use rtnetlink::packet_route::link::{
     LinkInfo, LinkMessage, State,
 };
 use rtnetlink::packet_route::neighbour::NeighbourState;
-use rtnetlink::{Handle, LinkBridge, LinkMessageBuilder, LinkUnspec, LinkVeth};
+use rtnetlink::{Handle, LinkBridge, LinkMessageBuilder, LinkUnspec, LinkVeth, RouteMessageBuilder};
 use tokio::runtime::{Builder, Runtime};
 
 use super::{FabricError, NetNs};
@@ -141,6 +141,14 @@ impl<'r> Netlink<'r> {
         }
         let added = self.runtime.block_on(request.execute());
         added.map_err(|e| FabricError::kernel(format!("add address {address}/{prefix_len}"), io_error(e)))
+    }
+
+    /// Routes all IPv4 multicast by an interface.
+    pub fn route_multicast(&self, index: u32) -> Result<(), FabricError> {
+        let all = RouteMessageBuilder::<Ipv4Addr>::new().destination_prefix(Ipv4Addr::new(224, 0, 0, 0), 4);
+        let request = self.handle.route().add(all.output_interface(index).build()).replace();
+        let added = self.runtime.block_on(request.execute());
+        added.map_err(|e| FabricError::kernel("add a route for multicast", io_error(e)))
     }
 
     /// The number of the interface with this name.

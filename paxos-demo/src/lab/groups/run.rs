@@ -70,8 +70,9 @@ pub struct Measured {
 /// Starts the groups of `spec`, one after the other, on hosts that they share.
 pub fn start(spec: &Spec, of: &crate::lab::cluster::Spec, stop: &Stop) -> Result<Vec<Cluster>, BenchError> {
     let hosts = FabricConfig { hosts: spec.replicas + 1, ..FabricConfig::default() };
-    let fabric =
-        Fabric::new(hosts).map_err(|source| ClusterError::Fabric { backend: spec.backend, source })?;
+    let failed = |source| ClusterError::Fabric { backend: spec.backend, source };
+    let fabric = Fabric::new(hosts).map_err(failed)?;
+    fabric.route_multicast().map_err(failed)?;
     let fabric = Arc::new(fabric);
     let group = |number: u16| {
         let mut of = of.clone();
