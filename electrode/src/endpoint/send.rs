@@ -57,10 +57,12 @@ impl Endpoint {
         Ok(())
     }
 
-    /// One packet for each target of `round`, which has the ops of all these Prepares.
-    pub(super) fn queue_prepares(&mut self, round: &Round, prepares: &[Datagram<'_>]) {
+    /// One packet for each target of `round`, which has the ops of all these Prepares. Whether a carrier takes any.
+    pub(super) fn queue_prepares(&mut self, round: &Round, prepares: &[Datagram<'_>]) -> bool {
         let staged = self.queue_to(prepares, round.targets);
+        let is_carried = !staged[0].is_empty();
         self.join_burst(round, prepares.len(), staged);
+        is_carried
     }
 
     /// What leaves together needs one ack: each Prepare of a burst but the last is acknowledged with it. Who

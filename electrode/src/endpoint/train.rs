@@ -49,8 +49,8 @@ pub(super) struct Train {
     is_on: bool,
     cars: Vec<Car>,
     payloads: Vec<u8>,
-    /// Rounds that leave with the next flush, each behind the first round of its train.
-    queued: Vec<(OpNumber, OpNumber)>,
+    /// Rounds that carriers take with the next flush, each behind the first round of its train.
+    carried: Vec<(OpNumber, OpNumber)>,
     /// Who has missed them, until that is told.
     pub missed: BTreeMap<OpNumber, ReplicaSet>,
 }
@@ -114,8 +114,9 @@ impl Endpoint {
         let together = if train.longest() <= self.payload_bytes_whole() { TRAIN_MAX } else { 1 };
         for (cars, prepares) in train.cars.chunks(together).zip(prepares.chunks(together)) {
             let (first, last) = (cars[0].round, cars[cars.len() - 1].round.last);
-            self.queue_prepares(&Round { last, ..first }, &prepares[..cars.len()]);
-            train.queued.extend(cars.iter().map(|car| (first.last, car.round.last)));
+            if self.queue_prepares(&Round { last, ..first }, &prepares[..cars.len()]) && cars.len() > 1 {
+                train.carried.extend(cars.iter().map(|car| (first.last, car.round.last)));
+            }
         }
         train.cars.clear();
         train.payloads.clear();
@@ -124,9 +125,9 @@ impl Endpoint {
 
     /// L7, after a flush: the program notes in a train's first round who has missed it, which holds for all.
     pub(super) fn note_missed_trains(&mut self) {
-        let Train { queued, missed, .. } = &mut self.train;
+        let Train { carried, missed, .. } = &mut self.train;
         let mut peers = ReplicaSet::EMPTY;
-        for (first, op) in queued.drain(..) {
+        for (first, op) in carried.drain(..) {
             if op == first {
                 peers = self.path.take_missed(first);
             }
@@ -155,5 +156,28 @@ impl Endpoint {
             self.note_sent(&header, targets);
         }
         Packet { all: start.unwrap_or(0)..last.end, each: HEADER_BYTES + longest, last }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::EndpointConfig;
+    use crate::types::{ReplicaId, View};
+
+    #[test]
+    fn a_group_of_one_keeps_nothing_of_its_trains() {
+        let free = std::net::UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        let mut config = EndpointConfig::new(vec![free], ReplicaId(0));
+        config.backend = Backend::Udp(UdpSend::Mmsg);
+        let mut alone = Endpoint::open(config).unwrap();
+        alone.gate().lead(View(0), OpNumber(0)).unwrap();
+        alone.send_trains(true);
+        for op in (1..=3).map(OpNumber) {
+            alone.elec_broadcast(&Round::majority(1, ReplicaId(0), op..=op, OpNumber(0)), b"op").unwrap();
+        }
+        assert_eq!(alone.train.cars.len(), 3);
+        alone.flush().unwrap();
+        assert!(alone.train.cars.is_empty() && alone.train.carried.is_empty());
     }
 }
