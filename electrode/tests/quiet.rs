@@ -1,16 +1,13 @@
 //! Before it sleeps an endpoint looks for the next datagram if some have come since it slept last; over sockets only after a few, in however
 //! many polls: plain sockets bring one a poll, so the last poll alone tells nothing.
 
+#[cfg(all(feature = "fabric", feature = "ebpf"))]
 mod common;
 
 use std::net::{SocketAddr, UdpSocket};
 use std::time::Duration;
 
-use common::group::open;
-use common::hosts::fabric;
-use common::privileged;
 use electrode::config::{Backend, EndpointConfig, UdpSend};
-use electrode::fabric::Family;
 use electrode::types::ReplicaId;
 use electrode::{Endpoint, Patience};
 
@@ -70,7 +67,11 @@ fn under_load_one_over_sockets_sleeps_at_once() {
 }
 
 #[test]
+#[cfg(all(feature = "fabric", feature = "ebpf"))]
 fn with_the_kernels_fast_path_it_looks_under_load_too() {
+    use common::{group::open, hosts::fabric, privileged};
+    use electrode::fabric::Family;
+
     if !privileged("with_the_kernels_fast_path_it_looks_under_load_too") {
         return;
     }

@@ -10,7 +10,7 @@ use crate::clock::gave_way;
 use crate::error::{Error, Result};
 use crate::words::GateState;
 
-/// Events since the last sleep that still are a dialogue, where one follows the other. Over sockets looking pays for no more: under load
+/// Events since the last sleep that still are a dialogue, where one follows the other. Where processes acknowledge looking pays for no more: under load
 /// a nap gathers more for the next poll, and so for each wake-up of a follower.
 const QUIET_EVENTS: usize = 4;
 

@@ -75,7 +75,7 @@ pub struct Timeouts {
     pub client_retry_ms: u64,
     /// A client gives up on a request after so long.
     pub request_timeout_ms: u64,
-    /// A leader in a quiet dialogue looks for the next packet for so long before it sleeps: on an idle CPU a
+    /// A leader looks for the next packet for so long before it sleeps: on an idle CPU a
     /// sleeper takes longer to wake. Zero never looks.
     pub busy_poll_us: u64,
 }
