@@ -94,9 +94,11 @@ impl Chain {
             chain = chain.word(u64::from_le_bytes(*word));
         }
         if !rest.is_empty() {
-            let mut last = [0; 8];
-            last[..rest.len()].copy_from_slice(rest);
-            chain = chain.word(u64::from_le_bytes(last));
+            // Not by a copy into a word: reading that back waits for the copy's small stores.
+            chain = chain.word(match bytes.last_chunk() {
+                Some(end) => u64::from_le_bytes(*end) >> (8 * (8 - rest.len())),
+                None => rest.iter().rfold(0, |word, byte| word << 8 | u64::from(*byte)),
+            });
         }
         chain
     }
@@ -148,6 +150,14 @@ mod tests {
     }
 
     proptest! {
+        /// Snapshots on disk and members of other releases have the same values.
+        #[test]
+        fn the_last_word_of_a_string_is_filled_with_zeros(bytes in proptest::collection::vec(any::<u8>(), 0..40)) {
+            let words = bytes.chunks(8).map(|word| std::array::from_fn(|at| word.get(at).copied().unwrap_or(0)));
+            let by_words = words.map(u64::from_le_bytes).fold(Chain::default(), Chain::word);
+            prop_assert_eq!(Chain::default().piece(&bytes), by_words);
+        }
+
         #[test]
         fn a_difference_is_never_absorbed(a: u64, b: u64, tail in proptest::collection::vec(any::<u64>(), 0..20)) {
             prop_assume!(a != b);

@@ -44,6 +44,12 @@ impl<'a> Name<'a> {
         Self { hash, bytes: &[] }
     }
 
+    /// Apart, so that a search by hashes makes no call.
+    #[inline(never)]
+    fn compare_bytes(&self, key: &Key) -> Ordering {
+        self.bytes.cmp(&key.bytes)
+    }
+
     pub fn to_key(self) -> Key {
         Key { hash: self.hash, bytes: self.bytes.into() }
     }
@@ -58,6 +64,6 @@ impl Equivalent<Key> for Name<'_> {
 impl Comparable<Key> for Name<'_> {
     #[inline]
     fn compare(&self, key: &Key) -> Ordering {
-        self.hash.cmp(&key.hash).then_with(|| self.bytes.cmp(&key.bytes))
+        self.hash.cmp(&key.hash).then_with(|| self.compare_bytes(key))
     }
 }
