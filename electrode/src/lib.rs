@@ -113,6 +113,7 @@ pub mod quorum;
 pub mod abi;
 pub mod answers;
 pub mod clock;
+pub mod courtesy;
 pub mod model;
 pub mod rules;
 pub mod wire;

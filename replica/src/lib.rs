@@ -16,7 +16,6 @@
 mod app;
 pub mod client;
 pub mod core;
-mod courtesy;
 pub mod digest;
 mod machine;
 pub mod node;

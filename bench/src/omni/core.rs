@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::ops::Range;
 
 use bytes::Bytes;
+use electrode::courtesy::Courtesy;
 use electrode::types::{OpNumber, ReplicaId, View};
 use electrode::{Endpoint, Event};
 use omnipaxos::errors::ConfigError;
@@ -31,6 +32,8 @@ use super::wire::{Inbox, Outbox, member_of};
 const MESSAGE_OVERHEAD_BYTES: usize = 64;
 /// The log is trimmed whenever it has grown by so many entries.
 const TRIM_ENTRIES: usize = 1024;
+/// Entries that a follower applies between two looks at the clock.
+const STEP_ENTRIES: usize = 16;
 
 /// A read that waits for its proof: as with us, the first entry that was proposed after it arrived.
 #[derive(Debug)]
@@ -73,6 +76,8 @@ pub struct Core {
     paxos: Paxos,
     /// Where the kernel does what most messages are for.
     fast: Option<FastPath>,
+    /// A follower's turn at what the kernel has logged.
+    turn: Courtesy,
     /// Messages of the others, not handled yet.
     incoming: Vec<Message<Op>>,
     /// Room for what the library wants sent.
@@ -111,6 +116,7 @@ impl Core {
             me,
             paxos: cluster.build_for_server(server, MemoryStorage::default())?,
             fast: is_fast.then(|| FastPath::new(me, members)),
+            turn: Courtesy::default(),
             incoming: Vec::new(),
             outgoing: Vec::new(),
             inbox: Inbox::new(members),
@@ -208,6 +214,9 @@ impl Core {
     pub fn on_event(&mut self, event: &Event<'_>) {
         if let Some(fast) = &mut self.fast {
             fast.take(event, &mut self.paxos);
+            if let Event::Logged { .. } = event {
+                self.turn.after_step();
+            }
         }
     }
 
@@ -268,6 +277,7 @@ impl Core {
         }
         self.trim();
         self.take_outgoing();
+        self.turn = Courtesy::default();
         Ok(())
     }
 
@@ -275,7 +285,11 @@ impl Core {
         if self.paxos.get_decided_idx() <= self.applied {
             return;
         }
+        let is_unawaited = self.fast.is_some() && !self.leads();
         for entry in self.paxos.read_decided_suffix(self.applied).unwrap_or_default() {
+            if is_unawaited && self.applied.is_multiple_of(STEP_ENTRIES) {
+                self.turn.after_step();
+            }
             let LogEntry::Decided(op) = entry else {
                 unreachable!("neither trimmed before it was applied nor a stop sign: {entry:?}")
             };

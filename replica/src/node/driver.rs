@@ -28,6 +28,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use electrode::courtesy::Courtesy;
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet};
 use electrode::{Endpoint, Patience};
 
@@ -47,7 +48,6 @@ use super::reception::Reception;
 use crate::client::session;
 use crate::core::plant::{Plant, Plants};
 use crate::core::{About, Fatal, Replica};
-use crate::courtesy::Courtesy;
 use crate::machine::StateMachine;
 use crate::node::key_file::reload::KeySource;
 use crate::node::process::Leaving;
@@ -96,7 +96,7 @@ pub struct Driver<M> {
     /// L5: a quarter of the resend time.
     scan_interval: Duration,
     quiet: u32,
-    /// How often the CPU was [offered](crate::courtesy).
+    /// How often the CPU was [offered](electrode::courtesy).
     offers: u64,
     /// Last ops of the rounds that were queued since the last send.
     broadcast: Vec<OpNumber>,
@@ -369,7 +369,7 @@ impl<M: StateMachine> Driver<M> {
             Some(courtesy) => taking.take_in_steps(&event, || courtesy.after_step()),
             None => taking.take(&event),
         });
-        self.offers += courtesy.map_or(0, |courtesy| courtesy.offers);
+        self.offers += courtesy.map_or(0, |courtesy| courtesy.offers());
         taking.kept?;
         Ok(polled?)
     }
