@@ -65,6 +65,28 @@ fn a_leaders_kernel_answers_again_unless_that_is_switched_off() {
     }
 }
 
+#[test]
+fn a_kernel_that_had_no_use_for_answers_gets_them_again() {
+    if !privileged("a_kernel_that_had_no_use_for_answers_gets_them_again") || !can_answer() {
+        return;
+    }
+    let cluster = over_ebpf(true);
+    let mut client = cluster.client().unwrap();
+    let (since, mut value) = (Instant::now(), 0_u32);
+    while value < 1000 || since.elapsed() < Duration::from_millis(200) {
+        value += 1;
+        client.put(b"k", &value.to_le_bytes()).unwrap();
+        assert_eq!(client.get(b"k").unwrap().unwrap(), value.to_le_bytes());
+    }
+    let before = leader(&cluster).1;
+    wait_for("an answer of the kernel", || {
+        assert_eq!(client.get(b"k").unwrap().unwrap(), value.to_le_bytes());
+        (leader(&cluster).1 > before).then_some(())
+    });
+    client.put(b"k", b"last").unwrap();
+    assert_eq!(client.get(b"k").unwrap().unwrap(), b"last");
+}
+
 /// However long nobody else can lead, and although no op brings the time.
 #[test]
 fn what_has_expired_is_not_told_again() {

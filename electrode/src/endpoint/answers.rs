@@ -85,6 +85,11 @@ impl Answers<'_> {
         self.memory.take_answered()
     }
 
+    /// How many are kept.
+    pub fn len(&self) -> usize {
+        self.table.len
+    }
+
     /// Whether there is none.
     pub fn is_empty(&self) -> bool {
         self.table.len == 0

@@ -14,6 +14,12 @@ use std::net::SocketAddr;
 const CROWDED_MAX: u32 = 16;
 const PERIOD_NS: u64 = 1_000_000;
 
+/// When so many answers have changed while the kernel gave none at all, and that for so long, it gets none for a while: where each key is written
+/// before it is read again, keeping them costs a leader several per cent. Clients that join their requests get time to try one alone.
+const VAIN_MAX: usize = 256;
+const VAIN_NS: u64 = 50_000_000;
+const REST_NS: u64 = 1_000_000_000;
+
 /// Questions of which the kernel has yet to hear.
 #[derive(Debug, Default)]
 pub(super) struct Questions {
@@ -21,6 +27,8 @@ pub(super) struct Questions {
     /// How many more may find no place in this period, and when it ends.
     room: u32,
     until: u64,
+    /// Since the kernel has answered last: when the first answer was forgotten, and how many were.
+    vain: Option<(u64, usize)>,
 }
 
 impl Questions {
@@ -62,6 +70,18 @@ impl<M: StateMachine> Replica<M> {
         let Role::Leader(leader) = &mut self.role else { return false };
         leader.questions.room = leader.questions.room.saturating_sub(1);
         leader.questions.room > 0
+    }
+
+    /// So many answers were forgotten, for they changed before anybody asked again. Whether to forget all: no question is told of for a while.
+    pub fn on_forgotten(&mut self, now: u64, answers: usize) -> bool {
+        let (Role::Leader(leader), 1..) = (&mut self.role, answers) else { return false };
+        let (since, count) = leader.questions.vain.get_or_insert((now, 0));
+        *count += answers;
+        let rests = *count >= VAIN_MAX && now >= *since + VAIN_NS;
+        if rests {
+            leader.questions = Questions { until: now + REST_NS, ..Questions::default() };
+        }
+        rests
     }
 
     /// Appends the message that answers a question by the state of this moment, and tells what it rests on; `None` if the question has
@@ -122,6 +142,7 @@ impl<M: StateMachine> Replica<M> {
     pub fn on_repeated(&mut self) {
         if let Role::Leader(leader) = &mut self.role {
             leader.lease.want();
+            leader.questions.vain = None;
         }
     }
 }

@@ -306,3 +306,20 @@ fn a_crowded_table_hears_of_few_questions() {
         assert!((0..crowded).all(|_| replica.on_crowded() == (now == 0)));
     }
 }
+
+#[test]
+fn a_table_whose_answers_all_change_unused_gets_none_for_a_second() {
+    let mut replica = leading_with(ReplicaConfig { kernel_answers: true, ..config(0, 3) });
+    // Too few; the kernel has answered in between; for too short a time.
+    assert!(!replica.on_forgotten(0, 200) && !replica.on_forgotten(60 * MS, 55));
+    replica.on_repeated();
+    assert!(!replica.on_forgotten(61 * MS, 1000) && !replica.on_forgotten(110 * MS, 1000));
+    assert!(replica.on_forgotten(111 * MS, 1));
+    for (now, heard) in [(112 * MS, 0), (1110 * MS, 0), (1111 * MS, 1)] {
+        ask(&mut replica, now, 1, READ | now, &get());
+        drain(&mut replica);
+        replica.on_quorum(now, replica.log().last_op());
+        drain(&mut replica);
+        assert_eq!(replica.take_questions().len(), heard, "at {now}");
+    }
+}

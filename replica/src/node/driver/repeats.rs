@@ -56,8 +56,12 @@ impl<M: StateMachine> Driver<M> {
             }
             told.changes.keys.sort_unstable();
             told.changes.keys.dedup();
+            let before = answers.len();
             for key in &told.changes.keys {
                 answers.changed(*key, &mut |question, answer| replica.repeat(question, answer));
+            }
+            if replica.on_forgotten(way.since, before - answers.len()) {
+                answers.clear();
             }
         }
         for Asked { by, message } in replica.take_questions() {
