@@ -17,6 +17,9 @@ const WAIT: Duration = Duration::from_secs(60);
 /// Who is waited for may come back at another address.
 const LOCATE_AGAIN: Duration = Duration::from_secs(2);
 
+/// A follower that lacks so many committed ops is named. Replicas answer at different moments, so under load fewer mean nothing.
+const FAR_OPS: u64 = 20_000;
+
 /// What `client status` waits for.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Moment {
@@ -155,7 +158,14 @@ fn in_words(statuses: &[Option<NodeStatus>], voters: &[usize]) -> String {
     let narrow = answers().find(|status| !status.node.narrow.is_empty()).map_or_else(String::new, |status| {
         format!("; long packets get lost on the way, as the log of replica {} says", status.replica.id)
     });
-    format!("{place} of {size}{observers}, {serving}, {fast}{unknown}{narrow}")
+    let lacks = |status: &NodeStatus| {
+        leader.map_or(0, |leader| leader.commit.0.saturating_sub(status.replica.last_op.0))
+    };
+    let behind: String = answers()
+        .filter(|status| is_with(status) && lacks(status) >= FAR_OPS)
+        .map(|status| format!("; replica {} lacks {} ops", status.replica.id.index(), lacks(status)))
+        .collect();
+    format!("{place} of {size}{observers}, {serving}, {fast}{behind}{unknown}{narrow}")
 }
 
 /// What the state takes, and what it may take.
@@ -172,7 +182,7 @@ mod tests {
     use super::*;
 
     /// Three replicas in view 4, as (role, hears no leader); `None` does not answer.
-    fn said(group: [Option<(RoleName, bool)>; 3]) -> String {
+    fn statuses(group: [Option<(RoleName, bool)>; 3]) -> Vec<Option<NodeStatus>> {
         let one = |(id, (role, cut_off)): (usize, (RoleName, bool))| {
             let json = serde_json::json!({
                 "id": id, "view": 4, "last_normal_view": 4, "role": role, "leader": 1, "last_op": 90, "commit": 90,
@@ -181,8 +191,17 @@ mod tests {
             });
             serde_json::from_value(json).unwrap()
         };
-        let statuses: Vec<_> = group.into_iter().enumerate().map(|(id, it)| Some(one((id, it?)))).collect();
-        in_words(&statuses, &[0, 1, 2])
+        group.into_iter().enumerate().map(|(id, it)| Some(one((id, it?)))).collect()
+    }
+
+    #[test]
+    fn a_follower_that_is_far_behind_is_named() {
+        use RoleName::{Follower, Leader};
+        let mut group = statuses([Follower, Leader, Follower].map(|role| Some((role, false))));
+        for (status, last_op) in group.iter_mut().flatten().zip([39_000, 40_090, 90]) {
+            (status.replica.last_op.0, status.replica.commit.0) = (last_op, last_op);
+        }
+        assert_eq!(in_words(&group, &[0, 1, 2]), "3 of 3, serving, no fast path; replica 2 lacks 40000 ops");
     }
 
     #[test]
@@ -202,7 +221,7 @@ mod tests {
             ([changes, None, lost], "0 of 3, not serving: no replica leads, "),
             ([follows, changes, follows], "0 of 3, not serving: no replica leads, "),
         ] {
-            let said = said(group);
+            let said = in_words(&statuses(group), &[0, 1, 2]);
             assert!(said.starts_with(words), "{said}");
         }
     }
