@@ -13,7 +13,7 @@ use super::{Cluster, ClusterError, Spec};
 /// For a replica to read its directory.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// A place that outlives this process, too, if there is one.
+/// A place that outlives this process, too, if there is one and the directories stay.
 #[derive(Debug)]
 pub(super) enum KernelLogs {
     /// The machine's, or none is needed.
@@ -24,8 +24,9 @@ pub(super) enum KernelLogs {
 
 impl KernelLogs {
     pub(super) fn prepare(spec: &Spec) -> Result<Self, ClusterError> {
-        // Another user can hardly write to the machine's.
-        if spec.durability != Durability::Process || (kept::has_place() && spec.user.is_none()) {
+        // Logs outlive this process only where their directories do. Another user can hardly write to the machine's.
+        let is_lasting = spec.data_dir.is_some() && kept::has_place() && spec.user.is_none();
+        if spec.durability != Durability::Process || is_lasting {
             return Ok(Self::Shared);
         }
         match BpfFs::new() {
