@@ -90,7 +90,7 @@ impl Site {
 
 /// No neighbour is ever resolved while something is measured.
 fn quiet_fabric(hosts: usize) -> Result<Fabric, FabricError> {
-    let fabric = Fabric::new(FabricConfig { hosts, ..FabricConfig::default() })?;
+    let fabric = Fabric::new(FabricConfig { hosts, ..FabricConfig::default() })?.with_multicast_routes()?;
     (0..hosts).try_for_each(|host| fabric.pin_neighbours(host))?;
     Ok(fabric)
 }

@@ -114,7 +114,8 @@ impl Repeat for Run {
 
 /// Starts a group, fills it, runs the transactions, checks them, and removes it.
 pub fn measure(spec: &Spec, stop: &Stop) -> Result<Run, Box<dyn Error>> {
-    let fabric = Fabric::new(FabricConfig { hosts: spec.members + 1, ..FabricConfig::default() })?;
+    let fabric = Fabric::new(FabricConfig { hosts: spec.members + 1, ..FabricConfig::default() })?
+        .with_multicast_routes()?;
     let (hosts, outside) = (&fabric.hosts()[..spec.members], fabric.host(spec.members).netns());
     let group = Group::new(1, hosts.iter().map(|host| (host.addr(), PORT).into()).collect());
     let backend = if spec.system == System::Udp { Backend::Udp(UdpSend::Mmsg) } else { Backend::Ebpf };

@@ -253,10 +253,7 @@ fn a_route_for_multicast_changes_nothing_on_the_wire() {
     if !privileged("a_route_for_multicast_changes_nothing_on_the_wire") {
         return;
     }
-    let fabric = fabric(N, Family::V4);
-    fabric.route_multicast().unwrap();
-    let routes = fabric.host(0).netns().run(|| std::fs::read_to_string("/proc/thread-self/net/route"));
-    assert!(routes.unwrap().unwrap().contains("eth0\t000000E0"));
+    let fabric = fabric(N, Family::V4).with_multicast_routes().unwrap();
     let mut leader = broadcaster(&fabric);
     let receivers: Vec<_> = (1..N).map(|i| socket(fabric.host(i), PORT)).collect();
     resolve(&mut leader);

@@ -5,6 +5,7 @@ mod common;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Command, Output, Stdio};
 
+use common::foreign::command;
 use common::group::{Seen, group, members, open, round};
 use common::hosts::{fabric, wait_until};
 use common::privileged;
@@ -93,6 +94,22 @@ fn status_tells_who_is_attached() {
     let output = inside(&fabric, 0, &["doctor"]);
     let report = text(&output);
     assert!(report.contains("elec_tx (Electrode)") && report.contains("virtual device (veth)"), "{report}");
+}
+
+#[test]
+fn the_doctor_asks_for_a_route_until_there_is_one_that_the_kernel_keeps() {
+    if !privileged("the_doctor_asks_for_a_route_until_there_is_one_that_the_kernel_keeps") {
+        return;
+    }
+    const ADVICE: &str = "ip route add 239.192.69.67 dev eth0";
+    let fabric = fabric(2, Family::V4);
+    let asks = |fabric: &Fabric, host| text(&inside(fabric, host, &["doctor"])).contains(ADVICE);
+    assert!(asks(&fabric, 0));
+    command(fabric.host(0).netns(), "ip route add default via 10.76.0.2");
+    assert!(asks(&fabric, 0));
+    command(fabric.host(0).netns(), ADVICE);
+    assert!(!asks(&fabric, 0) && asks(&fabric, 1));
+    assert!(!asks(&fabric.with_multicast_routes().unwrap(), 1));
 }
 
 #[test]

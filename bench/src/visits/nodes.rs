@@ -29,8 +29,8 @@ impl Service for Nodes {
 
 /// Starts them, and returns once one leads.
 pub(super) fn start(spec: &Spec, runtime: &Runtime) -> Result<Nodes, VisitsError> {
-    let fabric = Fabric::new(FabricConfig { hosts: spec.members, ..FabricConfig::default() })?;
-    fabric.route_multicast()?;
+    let fabric = Fabric::new(FabricConfig { hosts: spec.members, ..FabricConfig::default() })?
+        .with_multicast_routes()?;
     let group = Group::new(1, fabric.hosts().iter().map(|host| (host.addr(), PORT).into()).collect());
     let backend = if spec.system == System::Ebpf { Backend::Ebpf } else { Backend::Udp(UdpSend::Mmsg) };
     let mut nodes = Vec::with_capacity(spec.members);

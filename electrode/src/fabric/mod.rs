@@ -217,12 +217,12 @@ impl Fabric {
 
     /// Gives every host a route for multicast, as `ip route add 224.0.0.0/4 dev eth0` would; IPv6 has one by itself. Broadcasts leave
     /// without it, too, but the kernel then makes and frees a route for each.
-    pub fn route_multicast(&self) -> Result<(), FabricError> {
-        if self.config.family == Family::V6 {
-            return Ok(());
+    pub fn with_multicast_routes(self) -> Result<Self, FabricError> {
+        if self.config.family == Family::V4 {
+            let route = |netlink: &Netlink<'_>| netlink.route_multicast(netlink.index_of(INTERFACE)?);
+            (0..self.hosts.len()).try_for_each(|i| self.with_host(i, route))?;
         }
-        let route = |netlink: &Netlink<'_>| netlink.route_multicast(netlink.index_of(INTERFACE)?);
-        (0..self.hosts.len()).try_for_each(|i| self.with_host(i, route))
+        Ok(self)
     }
 
     /// Switches checksum offload of host `i`'s interface (as `ethtool -K eth0 tx on|off`): with it, which is

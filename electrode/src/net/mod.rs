@@ -1,5 +1,6 @@
 //! What the kernel's own tables say: interfaces, routes, neighbours. No address is configured twice.
 
+mod carrier;
 mod ethtool;
 mod filters;
 mod fq;
@@ -21,6 +22,7 @@ pub(crate) mod socket;
 mod tables;
 mod xdp_features;
 
+pub(crate) use carrier::{CARRIER_V4, has_carrier_route};
 #[cfg(feature = "fabric")]
 pub(crate) use ethtool::ethtool;
 pub(crate) use ethtool::joins_received;

@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use crate::inspect::{self, Attachment};
-use crate::net::{Interface, XdpMode, native_xdp};
+use crate::net::{Interface, XdpMode, has_carrier_route, native_xdp};
 
 /// One interface as `auto` would see it.
 #[derive(Clone, Debug, Serialize)]
@@ -28,6 +28,8 @@ pub struct InterfaceReport {
     pub hook: &'static str,
     /// Why that hook.
     pub reason: String,
+    /// It has a route for the address by which broadcasts pass the IPv4 stack. Without one they are a little slower.
+    pub carrier_route: bool,
 }
 
 impl InterfaceReport {
@@ -46,6 +48,7 @@ impl InterfaceReport {
             programs: inspect::on_interface(interface).unwrap_or_default(),
             hook,
             reason,
+            carrier_route: has_carrier_route(interface.index),
         }
     }
 

@@ -20,7 +20,7 @@ pub use self::trial::Trial;
 pub use crate::privileges::capabilities::{Capabilities, Need};
 
 use crate::error::{Error, Result};
-use crate::net::Interface;
+use crate::net::{CARRIER_V4, Interface};
 
 /// What [`probe`] found. Its JSON carries `"schema": 1`.
 #[derive(Clone, Debug, Serialize)]
@@ -78,9 +78,14 @@ impl Report {
         Ok(self)
     }
 
+    /// The interfaces that have a hook to use.
+    fn hooks(&self) -> impl Iterator<Item = &InterfaceReport> {
+        self.interfaces.iter().filter(|i| i.hook != "none" && i.up)
+    }
+
     fn choose(&mut self) {
         let obstacles = obstacles(self.kernel_programs, &self.kernel, &self.capabilities);
-        let hooks: Vec<_> = self.interfaces.iter().filter(|i| i.hook != "none" && i.up).collect();
+        let hooks: Vec<_> = self.hooks().collect();
         (self.backend, self.reasons) = if !obstacles.is_empty() {
             ("udp", obstacles.into_iter().map(|o| format!("{}; {}", o.reason, o.hint)).collect())
         } else if hooks.is_empty() {
@@ -124,6 +129,15 @@ impl fmt::Display for Report {
         line(f, "backend of `auto`", self.backend)?;
         for (i, reason) in self.reasons.iter().enumerate() {
             line(f, if i == 0 { "because" } else { "" }, reason)?;
+        }
+        let unrouted: Vec<_> = self.hooks().filter(|i| !i.carrier_route).map(|i| i.name.as_str()).collect();
+        if self.backend == "ebpf" && !unrouted.is_empty() {
+            let name = if let [name] = unrouted[..] { name } else { "INTERFACE" };
+            let advice = format!(
+                "no route for carriers on {}: `ip route add {CARRIER_V4} dev {name}` speeds up broadcasts over IPv4",
+                unrouted.join(", ")
+            );
+            line(f, "could be faster", &advice)?;
         }
         Ok(())
     }
@@ -213,6 +227,7 @@ mod tests {
             programs: Vec::new(),
             hook,
             reason: "because".into(),
+            carrier_route: false,
         }
     }
 

@@ -13,7 +13,7 @@ pub(crate) mod object;
 pub(crate) mod test_run;
 
 use std::hash::{BuildHasher, Hasher, RandomState};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering, fence};
 use std::time::{Duration, Instant};
@@ -32,12 +32,11 @@ use crate::abi::Verdict;
 use crate::auth::{Key, Keys};
 use crate::config::{Acks, EndpointConfig, Hook, TcMechanism};
 use crate::error::{Error, Result};
-use crate::net::{Interface, NextHops, Watcher};
+use crate::net::{CARRIER_V4, Interface, NextHops, Watcher};
 use crate::types::{OpNumber, ReplicaId, View};
 use crate::words::GateWord;
 
-/// Multicast destination of the carrier; the egress program re-addresses it, so it never leaves (L7).
-const CARRIER_V4: Ipv4Addr = Ipv4Addr::new(239, 192, 69, 67);
+/// As [`CARRIER_V4`].
 const CARRIER_V6: Ipv6Addr = Ipv6Addr::new(0xff12, 0, 0, 0, 0, 0, 0x454c, 0x4342);
 
 /// How long a program may hold the log before a grace period is waited for (U1).

@@ -39,6 +39,7 @@ pub fn names() {
         programs,
         hook,
         reason,
+        carrier_route: false,
     };
     implements!(InterfaceReport: Send + Sync + Clone + Debug + Serialize);
 

@@ -44,7 +44,7 @@ pub(super) fn place(spec: &Spec) -> Result<Place, ClusterError> {
         mtu: Some(spec.mtu),
         ..FabricConfig::default()
     };
-    match Fabric::new(config).and_then(|fabric| fabric.route_multicast().map(|()| fabric)) {
+    match Fabric::new(config).and_then(Fabric::with_multicast_routes) {
         Ok(fabric) => Ok(Place::Fabric(Arc::new(fabric))),
         Err(source) => match spec.backend {
             BackendChoice::Ebpf | BackendChoice::UdpMulticast => {

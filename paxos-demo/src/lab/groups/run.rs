@@ -71,8 +71,7 @@ pub struct Measured {
 pub fn start(spec: &Spec, of: &crate::lab::cluster::Spec, stop: &Stop) -> Result<Vec<Cluster>, BenchError> {
     let hosts = FabricConfig { hosts: spec.replicas + 1, ..FabricConfig::default() };
     let failed = |source| ClusterError::Fabric { backend: spec.backend, source };
-    let fabric = Fabric::new(hosts).map_err(failed)?;
-    fabric.route_multicast().map_err(failed)?;
+    let fabric = Fabric::new(hosts).and_then(Fabric::with_multicast_routes).map_err(failed)?;
     let fabric = Arc::new(fabric);
     let group = |number: u16| {
         let mut of = of.clone();
