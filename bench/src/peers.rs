@@ -92,7 +92,7 @@ impl System {
                 Self::Etcd => BackendChoice::Auto,
             },
             setting: Setting {
-                reads: None,
+                reads: shape.reads,
                 no_leases: false,
                 no_kernel_reads: false,
                 two_threads: false,
@@ -127,6 +127,8 @@ pub struct Shape {
     pub clients: usize,
     /// Size of the values.
     pub payload_bytes: usize,
+    /// Of a hundred requests so many read; `None`: the usual mix, in which an eighth does.
+    pub reads: Option<u8>,
     /// Length of the measured window.
     pub seconds: f64,
     /// Requests in a message of our leader.
@@ -141,6 +143,7 @@ impl Default for Shape {
             replicas: 5,
             clients: 16,
             payload_bytes: 64,
+            reads: None,
             seconds: 2.0,
             batch: Batch(Batching::Auto),
             mtu: MTU_DEFAULT,
@@ -227,7 +230,7 @@ pub fn note(system: System) -> Option<&'static str> {
         System::Ebpf | System::Udp => None,
         System::Omnipaxos => Some(
             "omnipaxos: the library with its storage in memory, over the same batched UDP sockets as `udp` (sendmmsg, \
-             recvmmsg, UDP_SEGMENT, UDP_GRO); no recovery, no log on disk.",
+             recvmmsg, UDP_SEGMENT, UDP_GRO); no recovery, no log on disk. A read waits for a round; ours has a lease.",
         ),
         System::OmnipaxosEbpf => Some(
             "omnipaxos-ebpf: the same node with its steady state in the kernel (bench/src/omni/fast.rs).",

@@ -39,12 +39,14 @@ fn compare(args: &Args) -> Result<(), Box<dyn Error>> {
     let mut progress = Progress::new(args.clients.len() * usize::from(args.repeat));
     let mut rows = Vec::new();
     for &clients in &args.clients {
-        let (shape, mut pairs) =
-            (Shape { clients: clients.into(), seconds: 1.0, ..Shape::default() }, Vec::new());
+        let (shape, mut pairs) = (
+            Shape { clients: clients.into(), reads: Some(100), seconds: 1.0, ..Shape::default() },
+            Vec::new(),
+        );
         for repeat in 0..usize::from(args.repeat) {
             progress.begin(&format!("clients: {clients}"));
             let mut spec = System::Ebpf.run_spec(&shape, repeat, program.clone());
-            (spec.setting.reads, spec.setting.apart) = (Some(100), args.apart);
+            spec.setting.apart = args.apart;
             let theirs = || memcached::gets_per_second(&shape, args.apart, &stop);
             // Nobody is always first on a machine that has just rested.
             let before = (repeat % 2 == 0).then(theirs).transpose()?;

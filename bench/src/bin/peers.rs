@@ -42,6 +42,9 @@ struct Args {
     /// Size of the values.
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u16).range(0..=1024))]
     payload_bytes: u16,
+    /// Of a hundred requests so many read [default: an eighth].
+    #[arg(long, value_name = "PERCENT", value_parser = clap::value_parser!(u8).range(0..=100))]
+    reads: Option<u8>,
     /// Of the network between the members: above 1500 all but etcd send jumbo frames.
     #[arg(long, value_name = "BYTES", default_value_t = 1500, value_parser = clap::value_parser!(u32).range(1500..=9000))]
     mtu: u32,
@@ -70,6 +73,7 @@ fn compare(args: &Args) -> Result<u8, Error> {
     });
     notes.extend(systems.iter().filter_map(|system| peers::note(*system)).map(str::to_owned));
     notes.extend(jumbo(args.mtu).map(|mtu| format!("The MTU between the members is {mtu}.")));
+    notes.extend(args.reads.map(|percent| format!("{percent} of a hundred requests read.")));
     notes.iter().for_each(|note| println!("{note}"));
 
     let mut progress = Progress::new(systems.len() * args.clients.len() * usize::from(args.repeat));
@@ -82,6 +86,7 @@ fn compare(args: &Args) -> Result<u8, Error> {
                 replicas: args.replicas.into(),
                 clients: (*clients).into(),
                 payload_bytes: args.payload_bytes.into(),
+                reads: args.reads,
                 seconds: args.seconds,
                 batch: args.batch,
                 mtu: args.mtu,

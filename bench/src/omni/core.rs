@@ -35,7 +35,7 @@ const TRIM_ENTRIES: usize = 1024;
 /// Entries that a follower applies between two looks at the clock.
 const STEP_ENTRIES: usize = 16;
 
-/// A read that waits for its proof: as with us, the first entry that was proposed after it arrived.
+/// A read that waits for its proof: as with us where no lease holds, the first entry that was proposed after it arrived.
 #[derive(Debug)]
 struct Read {
     /// Log length at which that one is in it.

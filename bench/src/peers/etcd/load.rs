@@ -87,7 +87,7 @@ pub fn run(leader: &str, shape: &Shape, control: Arc<Control>) -> Result<Outcome
 impl Run {
     /// One session, to its end.
     async fn session(&self, number: usize, mut client: Client, shape: Shape) {
-        let mut model = Model::new(random_id(), shape.payload_bytes);
+        let mut model = Model::new(random_id(), shape.payload_bytes).with_reads(shape.reads);
         let (mut command, mut result) = (Vec::new(), Vec::new());
         loop {
             command.clear();
@@ -125,7 +125,7 @@ impl Run {
                     return;
                 }
                 // It is not known what its keys hold: it goes on with others.
-                model = Model::new(random_id(), shape.payload_bytes);
+                model = Model::new(random_id(), shape.payload_bytes).with_reads(shape.reads);
             }
         }
     }
