@@ -106,8 +106,11 @@ impl Model {
         } else if let Some(percent) = self.reads {
             let reads = |requests: u64| requests * u64::from(percent) / 100;
             let is_read = reads(counter) > reads(counter - 1);
-            let key = key(counter);
-            if is_read { Asked::Get { key } } else { Asked::Set { key, counter } }
+            // Each by its own count: by that of all requests some keys would be only read, and the others only written.
+            match is_read {
+                true => Asked::Get { key: key(reads(counter)) },
+                false => Asked::Set { key: key(counter - reads(counter)), counter },
+            }
         } else if counter.is_multiple_of(DELETE_EVERY) {
             Asked::Delete { key: key(counter / DELETE_EVERY) }
         } else if counter > DELETE_EVERY && counter % DELETE_EVERY == 1 {
@@ -214,6 +217,22 @@ mod tests {
             store.apply(command, &mut result);
         }
         result
+    }
+
+    #[test]
+    fn every_key_is_read_and_written_whatever_the_share_of_reads() {
+        for percent in 1..100 {
+            let (mut model, mut seen) = (Model::new(1, 8).with_reads(Some(percent)), [[false; KEYS]; 2]);
+            for nth in 0..1000 {
+                model.next(&mut Vec::new());
+                match model.asked {
+                    Asked::Get { key } => seen[0][key] = true,
+                    Asked::Set { key, .. } => seen[1][key] |= nth >= KEYS,
+                    Asked::Delete { .. } => unreachable!("only in the usual mix"),
+                }
+            }
+            assert_eq!(seen, [[true; KEYS]; 2], "{percent} %");
+        }
     }
 
     #[test]
