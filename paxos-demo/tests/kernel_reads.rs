@@ -72,17 +72,19 @@ fn a_kernel_that_had_no_use_for_answers_gets_them_again() {
     }
     let cluster = over_ebpf(true);
     let mut client = cluster.client().unwrap();
-    let (since, mut value) = (Instant::now(), 0_u32);
-    while value < 1000 || since.elapsed() < Duration::from_millis(200) {
-        value += 1;
-        client.put(b"k", &value.to_le_bytes()).unwrap();
-        assert_eq!(client.get(b"k").unwrap().unwrap(), value.to_le_bytes());
-    }
-    let before = leader(&cluster).1;
-    wait_for("an answer of the kernel", || {
-        assert_eq!(client.get(b"k").unwrap().unwrap(), value.to_le_bytes());
-        (leader(&cluster).1 > before).then_some(())
+    let is_repeated = |client: &mut Client| {
+        let before = leader(&cluster).1;
+        (0..20).for_each(|_| assert_eq!(client.get(b"k").unwrap().unwrap(), [u8::MAX]));
+        leader(&cluster).1 > before
+    };
+    wait_for("a kernel without answers", || {
+        for value in (0..=u8::MAX).cycle().take(16 * 256) {
+            client.put(b"k", &[value]).unwrap();
+            assert_eq!(client.get(b"k").unwrap().unwrap(), [value]);
+        }
+        (!is_repeated(&mut client)).then_some(())
     });
+    wait_for("an answer of the kernel", || is_repeated(&mut client).then_some(()));
     client.put(b"k", b"last").unwrap();
     assert_eq!(client.get(b"k").unwrap().unwrap(), b"last");
 }

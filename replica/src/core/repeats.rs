@@ -14,7 +14,7 @@ use std::net::SocketAddr;
 const CROWDED_MAX: u32 = 16;
 const PERIOD_NS: u64 = 1_000_000;
 
-/// When so many answers have changed while the kernel gave none at all, and that for so long, it gets none for a while: where each key is written
+/// When so many answers have changed while the kernel gave none at all, and that for so long, it gets no new ones for a while: where each key is written
 /// before it is read again, keeping them costs a leader several per cent. Clients that join their requests get time to try one alone.
 const VAIN_MAX: usize = 256;
 const VAIN_NS: u64 = 50_000_000;
@@ -72,16 +72,14 @@ impl<M: StateMachine> Replica<M> {
         leader.questions.room > 0
     }
 
-    /// So many answers were forgotten, for they changed before anybody asked again. Whether to forget all: no question is told of for a while.
-    pub fn on_forgotten(&mut self, now: u64, answers: usize) -> bool {
-        let (Role::Leader(leader), 1..) = (&mut self.role, answers) else { return false };
+    /// So many answers were forgotten, for they changed before anybody asked again.
+    pub fn on_forgotten(&mut self, now: u64, answers: usize) {
+        let (Role::Leader(leader), 1..) = (&mut self.role, answers) else { return };
         let (since, count) = leader.questions.vain.get_or_insert((now, 0));
         *count += answers;
-        let rests = *count >= VAIN_MAX && now >= *since + VAIN_NS;
-        if rests {
+        if *count >= VAIN_MAX && now >= *since + VAIN_NS {
             leader.questions = Questions { until: now + REST_NS, ..Questions::default() };
         }
-        rests
     }
 
     /// Appends the message that answers a question by the state of this moment, and tells what it rests on; `None` if the question has

@@ -310,16 +310,24 @@ fn a_crowded_table_hears_of_few_questions() {
 #[test]
 fn a_table_whose_answers_all_change_unused_gets_none_for_a_second() {
     let mut replica = leading_with(ReplicaConfig { kernel_answers: true, ..config(0, 3) });
-    // Too few; the kernel has answered in between; for too short a time.
-    assert!(!replica.on_forgotten(0, 200) && !replica.on_forgotten(60 * MS, 55));
-    replica.on_repeated();
-    assert!(!replica.on_forgotten(61 * MS, 1000) && !replica.on_forgotten(110 * MS, 1000));
-    assert!(replica.on_forgotten(111 * MS, 1));
-    for (now, heard) in [(112 * MS, 0), (1110 * MS, 0), (1111 * MS, 1)] {
-        ask(&mut replica, now, 1, READ | now, &get());
+    // When, whether the kernel has answered, how many answers were forgotten; whether it hears of a question then.
+    for (ms, answered, forgotten, hears) in [
+        (1, false, 200, true),
+        (60, false, 55, true),
+        (61, true, 1000, true),
+        (110, false, 1000, true),
+        (111, false, 1, false),
+        (1110, false, 0, false),
+        (1111, false, 0, true),
+    ] {
+        if answered {
+            replica.on_repeated();
+        }
+        replica.on_forgotten(ms * MS, forgotten);
+        ask(&mut replica, ms * MS, 1, READ | ms, &get());
         drain(&mut replica);
-        replica.on_quorum(now, replica.log().last_op());
+        replica.on_quorum(ms * MS, replica.log().last_op());
         drain(&mut replica);
-        assert_eq!(replica.take_questions().len(), heard, "at {now}");
+        assert_eq!(replica.take_questions().len(), usize::from(hears), "at {ms} ms");
     }
 }

@@ -60,9 +60,7 @@ impl<M: StateMachine> Driver<M> {
             for key in &told.changes.keys {
                 answers.changed(*key, &mut |question, answer| replica.repeat(question, answer));
             }
-            if replica.on_forgotten(way.since, before - answers.len()) {
-                answers.clear();
-            }
+            replica.on_forgotten(way.since, before - answers.len());
         }
         for Asked { by, message } in replica.take_questions() {
             told.asked_at = way.since;
