@@ -173,3 +173,20 @@ fn an_interrupted_demo_leaves_nothing() {
         assert_eq!(std::fs::read_dir(temp.path()).unwrap().count(), 0, "after {after_ms} ms");
     }
 }
+
+#[cfg(feature = "ebpf")]
+#[test]
+fn bench_leaves_nothing_on_the_machines_bpf_file_system() {
+    if !privileged("bench_leaves_nothing_on_the_machines_bpf_file_system") {
+        return;
+    }
+    let script = r#"
+        set -e
+        mount -t bpf bpf /sys/fs/bpf
+        "$0" bench --backends ebpf --durability process --replicas 3 --clients 2 --seconds 0.1 --repeat 1
+        test ! -e /sys/fs/bpf/electrode
+    "#;
+    let output =
+        Command::new("unshare").args(["--mount", "sh", "-c", script]).arg(program()).output().unwrap();
+    assert!(output.status.success(), "{}", stderr(&output));
+}

@@ -25,14 +25,16 @@ pub(super) enum KernelLogs {
 impl KernelLogs {
     pub(super) fn prepare(spec: &Spec) -> Result<Self, ClusterError> {
         // Logs outlive this process only where their directories do. Another user can hardly write to the machine's.
-        let is_lasting = spec.data_dir.is_some() && kept::has_place() && spec.user.is_none();
-        if spec.durability != Durability::Process || is_lasting {
+        let may_share = kept::has_place() && spec.user.is_none();
+        if spec.durability != Durability::Process || (may_share && spec.data_dir.is_some()) {
             return Ok(Self::Shared);
         }
         match BpfFs::new() {
             Ok(own) => Ok(Self::Own(own)),
             // Over sockets none is needed.
-            Err(error) if error.kind() == std::io::ErrorKind::PermissionDenied => Ok(Self::Shared),
+            Err(error) if may_share || error.kind() == std::io::ErrorKind::PermissionDenied => {
+                Ok(Self::Shared)
+            }
             Err(error) => Err(ClusterError::system("make a BPF file system")(error)),
         }
     }
@@ -46,7 +48,8 @@ impl KernelLogs {
 
     /// Removes what the replica in `dir` left, which will not start again.
     pub(super) fn forget(&self, dir: &Path) {
-        if let Err(error) = KernelLog::forget(dir, &self.path()) {
+        // An own file system takes all with it in the end.
+        if let (Err(error), Self::Shared) = (KernelLog::forget(dir, &self.path()), self) {
             eprintln!("warning: {error}; `elecctl detach --kept-logs` removes it");
         }
     }
