@@ -227,10 +227,14 @@ pub struct PeersReport {
 /// What a reader must know of a system that is not ours.
 pub fn note(system: System) -> Option<&'static str> {
     match system {
-        System::Ebpf | System::Udp => None,
+        System::Ebpf => Some(
+            "ebpf: reads are answered by the leader's lease, repeated ones by its kernel; with the other libraries each waits for \
+             a round. `--reads 0` compares writes alone.",
+        ),
+        System::Udp => Some("udp: reads are answered by the leader's lease."),
         System::Omnipaxos => Some(
             "omnipaxos: the library with its storage in memory, over the same batched UDP sockets as `udp` (sendmmsg, \
-             recvmmsg, UDP_SEGMENT, UDP_GRO); no recovery, no log on disk. A read waits for a round; ours has a lease.",
+             recvmmsg, UDP_SEGMENT, UDP_GRO); no recovery, no log on disk.",
         ),
         System::OmnipaxosEbpf => Some(
             "omnipaxos-ebpf: the same node with its steady state in the kernel (bench/src/omni/fast.rs).",
