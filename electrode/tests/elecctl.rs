@@ -101,7 +101,7 @@ fn the_doctor_asks_for_a_route_until_there_is_one_that_the_kernel_keeps() {
     if !privileged("the_doctor_asks_for_a_route_until_there_is_one_that_the_kernel_keeps") {
         return;
     }
-    const ADVICE: &str = "ip route add 239.192.69.67 dev eth0";
+    const ADVICE: &str = "ip route append 239.192.69.67 dev eth0";
     let fabric = fabric(2, Family::V4);
     let asks = |fabric: &Fabric, host| text(&inside(fabric, host, &["doctor"])).contains(ADVICE);
     assert!(asks(&fabric, 0));

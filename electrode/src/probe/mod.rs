@@ -130,12 +130,12 @@ impl fmt::Display for Report {
         for (i, reason) in self.reasons.iter().enumerate() {
             line(f, if i == 0 { "because" } else { "" }, reason)?;
         }
-        let unrouted: Vec<_> = self.hooks().filter(|i| !i.carrier_route).map(|i| i.name.as_str()).collect();
-        if self.backend == "ebpf" && !unrouted.is_empty() {
-            let name = if let [name] = unrouted[..] { name } else { "INTERFACE" };
+        // Which interface a replica will use is not known here: one with a route is taken for it.
+        let hooks: Vec<_> = self.hooks().collect();
+        if self.kernel_programs && !hooks.is_empty() && !hooks.iter().any(|i| i.carrier_route) {
+            let name = if let [only] = hooks[..] { &only.name } else { "INTERFACE" };
             let advice = format!(
-                "no route for carriers on {}: `ip route add {CARRIER_V4} dev {name}` speeds up broadcasts over IPv4",
-                unrouted.join(", ")
+                "broadcasts over IPv4, with a route on the replica's interface: `ip route append {CARRIER_V4} dev {name}`"
             );
             line(f, "could be faster", &advice)?;
         }
@@ -312,6 +312,16 @@ mod tests {
         for part in ["6.1.9", "clsact", "loads", "CAP_NET_ADMIN", "eth0", "ebpf", "because"] {
             assert!(text.contains(part), "no {part} in\n{text}");
         }
+    }
+
+    #[test]
+    fn one_interface_with_a_route_for_carriers_is_enough() {
+        let two = vec![interface("docker0", "tc", true), interface("eth0", "tc", true)];
+        let mut report = report(true, good(), &["CAP_BPF"], two);
+        assert!(report.to_string().contains("dev INTERFACE`"), "{report}");
+        report.interfaces[1].carrier_route = true;
+        assert!(!report.to_string().contains("ip route"), "{report}");
+        assert!(report.only("docker0").unwrap().to_string().contains("dev docker0`"));
     }
 
     #[test]

@@ -1,5 +1,5 @@
-//! A program that was written against the first release (a601d3f). It must compile and pass for good, so it is never
-//! edited: what breaks it breaks the programs of others.
+//! A program that was written against the first release (a601d3f). It must compile and pass for good, so it is not
+//! edited: what breaks it breaks the programs of others. Only a new field or variant is no break.
 //!
 //! `names` holds every public name with its type; the tests use the library as its users do.
 

@@ -18,7 +18,7 @@ const WAIT: Duration = Duration::from_secs(60);
 const LOCATE_AGAIN: Duration = Duration::from_secs(2);
 
 /// A follower that lacks so many committed ops is named. Replicas answer at different moments, so under load fewer mean nothing.
-const FAR_OPS: u64 = 20_000;
+const FAR_OPS: u64 = 50_000;
 
 /// What `client status` waits for.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, ValueEnum)]
@@ -158,9 +158,8 @@ fn in_words(statuses: &[Option<NodeStatus>], voters: &[usize]) -> String {
     let narrow = answers().find(|status| !status.node.narrow.is_empty()).map_or_else(String::new, |status| {
         format!("; long packets get lost on the way, as the log of replica {} says", status.replica.id)
     });
-    let lacks = |status: &NodeStatus| {
-        leader.map_or(0, |leader| leader.commit.0.saturating_sub(status.replica.last_op.0))
-    };
+    let commit = answers().filter(is_with).map(|status| status.replica.commit.0).max().unwrap_or(0);
+    let lacks = |status: &NodeStatus| commit.saturating_sub(status.replica.last_op.0);
     let behind: String = answers()
         .filter(|status| is_with(status) && lacks(status) >= FAR_OPS)
         .map(|status| format!("; replica {} lacks {} ops", status.replica.id.index(), lacks(status)))
@@ -198,10 +197,12 @@ mod tests {
     fn a_follower_that_is_far_behind_is_named() {
         use RoleName::{Follower, Leader};
         let mut group = statuses([Follower, Leader, Follower].map(|role| Some((role, false))));
-        for (status, last_op) in group.iter_mut().flatten().zip([39_000, 40_090, 90]) {
+        for (status, last_op) in group.iter_mut().flatten().zip([59_000, 60_090, 90]) {
             (status.replica.last_op.0, status.replica.commit.0) = (last_op, last_op);
         }
-        assert_eq!(in_words(&group, &[0, 1, 2]), "3 of 3, serving, no fast path; replica 2 lacks 40000 ops");
+        assert_eq!(in_words(&group, &[0, 1, 2]), "3 of 3, serving, no fast path; replica 2 lacks 60000 ops");
+        group[1] = None;
+        assert!(in_words(&group, &[0, 1, 2]).ends_with("; replica 2 lacks 58910 ops"));
     }
 
     #[test]
