@@ -1,5 +1,6 @@
 //! Long work that nobody waits for, such as a follower's turn at what the kernel has logged. Whoever is woken on the same CPU meanwhile,
 //! a client or a leader, would wait for milliseconds, as the scheduler lets a thread use up its time. So the CPU is offered in between.
+//! On a busy machine that may halve a thread's share: a follower whose turns grow should offer nothing until it has caught up.
 //!
 //! ```
 //! # let (logged, apply) = ([1, 2, 3], drop::<u8>);

@@ -34,6 +34,8 @@ const MESSAGE_OVERHEAD_BYTES: usize = 64;
 const TRIM_ENTRIES: usize = 1024;
 /// Entries that a follower applies between two looks at the clock.
 const STEP_ENTRIES: usize = 16;
+/// A follower that had more entries in one turn is falling behind, and keeps its CPU in the next: its kernel's log must not fill.
+const BEHIND_ENTRIES: usize = 2048;
 
 /// A read that waits for its proof: as with us where no lease holds, the first entry that was proposed after it arrived.
 #[derive(Debug)]
@@ -76,8 +78,8 @@ pub struct Core {
     paxos: Paxos,
     /// Where the kernel does what most messages are for.
     fast: Option<FastPath>,
-    /// A follower's turn at what the kernel has logged.
-    turn: Courtesy,
+    /// A follower's turn at what the kernel has logged, if it has time to spare.
+    turn: Option<Courtesy>,
     /// Messages of the others, not handled yet.
     incoming: Vec<Message<Op>>,
     /// Room for what the library wants sent.
@@ -116,7 +118,7 @@ impl Core {
             me,
             paxos: cluster.build_for_server(server, MemoryStorage::default())?,
             fast: is_fast.then(|| FastPath::new(me, members)),
-            turn: Courtesy::default(),
+            turn: None,
             incoming: Vec::new(),
             outgoing: Vec::new(),
             inbox: Inbox::new(members),
@@ -214,9 +216,7 @@ impl Core {
     pub fn on_event(&mut self, event: &Event<'_>) {
         if let Some(fast) = &mut self.fast {
             fast.take(event, &mut self.paxos);
-            if let Event::Logged { .. } = event {
-                self.turn.after_step();
-            }
+            self.turn.iter_mut().for_each(Courtesy::after_step);
         }
     }
 
@@ -247,6 +247,7 @@ impl Core {
 
     /// Handles what arrived after the requests were proposed, applies what is decided, and gathers what is to be sent.
     pub fn settle(&mut self, endpoint: &mut Endpoint) -> electrode::Result<()> {
+        let applied_before = self.applied;
         for message in std::mem::take(&mut self.incoming) {
             if let Some(trimmed) = trims(&message) {
                 // Applied before it goes.
@@ -277,7 +278,9 @@ impl Core {
         }
         self.trim();
         self.take_outgoing();
-        self.turn = Courtesy::default();
+        let has_time =
+            self.fast.is_some() && !self.leads() && self.applied - applied_before <= BEHIND_ENTRIES;
+        self.turn = has_time.then(Courtesy::default);
         Ok(())
     }
 
@@ -285,10 +288,9 @@ impl Core {
         if self.paxos.get_decided_idx() <= self.applied {
             return;
         }
-        let is_unawaited = self.fast.is_some() && !self.leads();
         for entry in self.paxos.read_decided_suffix(self.applied).unwrap_or_default() {
-            if is_unawaited && self.applied.is_multiple_of(STEP_ENTRIES) {
-                self.turn.after_step();
+            if self.applied.is_multiple_of(STEP_ENTRIES) {
+                self.turn.iter_mut().for_each(Courtesy::after_step);
             }
             let LogEntry::Decided(op) = entry else {
                 unreachable!("neither trimmed before it was applied nor a stop sign: {entry:?}")
