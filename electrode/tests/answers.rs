@@ -45,7 +45,8 @@ struct Pair {
 
 impl Pair {
     fn new(fabric: &Fabric, hook: Hook) -> Self {
-        let mut leader = open(fabric, 2, 0, &|c| (c.backend, c.hook, c.answers) = (Backend::Ebpf, hook, 64));
+        // So few places that answers push each other out, whichever seed their hash has.
+        let mut leader = open(fabric, 2, 0, &|c| (c.backend, c.hook, c.answers) = (Backend::Ebpf, hook, 2));
         leader.gate().lead(View(3), OpNumber(0)).unwrap();
         let client = socket(fabric.host(2), 5555);
         Self { client, leader, seen: Seen::default() }
@@ -78,7 +79,10 @@ impl Pair {
         let slept = self.leader.slept_ns();
         let mut answers = self.leader.answers().unwrap();
         answers.admit(from);
-        answers.keep(asked, &told(asked, answer), RESTS);
+        // Answers that were asked for keep their places once.
+        if answers.keep(asked, &told(asked, answer), RESTS) {
+            answers.keep(asked, &told(asked, answer), RESTS);
+        }
         answers.allow_until(until, slept);
     }
 }
