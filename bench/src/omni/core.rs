@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::ops::Range;
+use std::time::Instant;
 
 use bytes::Bytes;
 use electrode::courtesy::Courtesy;
@@ -221,12 +222,17 @@ impl Core {
     }
 
     /// Sends what was gathered, all of it if it has waited long enough for company.
-    pub fn send(&mut self, endpoint: &mut Endpoint, all: bool) -> electrode::Result<()> {
+    pub fn send(&mut self, endpoint: &mut Endpoint, all: bool, now: Instant) -> electrode::Result<()> {
         if let Some(fast) = &mut self.fast {
-            fast.send(endpoint, self.paxos.get_decided_idx(), all)?;
+            fast.send(endpoint, self.paxos.get_decided_idx(), all, now)?;
         }
         self.outbox.take(all, |to, datagram| endpoint.send_to_member(to, datagram))?;
         self.replies.take(|to, reply| endpoint.send_message(to, reply))
+    }
+
+    /// When something may have to be sent again.
+    pub fn resend_at(&self) -> Option<Instant> {
+        self.fast.as_ref()?.resend_at()
     }
 
     /// Whether something waits for company.

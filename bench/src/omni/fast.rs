@@ -34,8 +34,8 @@ use super::wire::{CONFIG, member_of};
 pub type Paxos = OmniPaxos<Op, MemoryStorage<Op>>;
 
 /// A round that a member has not acknowledged for so long is sent to it again [4].
-const RESEND: Duration = Duration::from_millis(20);
-/// Rounds that are sent again to one member at a time.
+pub const RESEND: Duration = Duration::from_millis(20);
+/// Rounds that are sent again to one member at a time. Its ack brings the next ones: by the timer alone it would never catch up.
 const RESENDS: usize = 32;
 /// Rounds that are kept for those that lack them. Whoever lacks more asks the library.
 const KEPT_MAX: usize = 8192;
@@ -65,6 +65,8 @@ pub struct FastPath {
     batches: VecDeque<Batch>,
     /// Leader: entries of each member that the library knows of.
     acked: Vec<usize>,
+    /// Leader: the last entry that each member was sent again, while it lacks more.
+    resent: Vec<Option<usize>>,
     /// Leader: what the followers know to be decided.
     told: usize,
     /// Follower: entries that are decided, as far as it was told. Some may not be here yet.
@@ -86,6 +88,7 @@ impl FastPath {
             taken: 0,
             batches: VecDeque::new(),
             acked: vec![0; members],
+            resent: vec![None; members],
             told: 0,
             decided: 0,
             said: SequenceNumber::default(),
@@ -171,6 +174,7 @@ impl FastPath {
             (self.taken, self.told) = (length, 0);
             self.batches.clear();
             self.acked.fill(0);
+            self.resent.fill(None);
             // What was inherited is acknowledged with the first entry of this ballot [5].
             paxos
                 .append(Op::no_op())
@@ -253,11 +257,10 @@ impl FastPath {
     }
 
     /// Leader: sends what is new, what was lost, and what is decided, if that has waited for company long enough.
-    pub fn send(&mut self, endpoint: &mut Endpoint, decided: usize, alone: bool) -> Result<()> {
+    pub fn send(&mut self, endpoint: &mut Endpoint, decided: usize, alone: bool, now: Instant) -> Result<()> {
         if !self.leads() {
             return Ok(());
         }
-        let now = Instant::now();
         let peers = ReplicaSet::all(self.members).without(self.me);
         let round = |batch: &Batch| {
             let ops = OpNumber(batch.first as u64)..=OpNumber(batch.last as u64);
@@ -276,23 +279,31 @@ impl FastPath {
             endpoint.send_commit(OpNumber(decided as u64), peers)?;
             self.told = decided;
         }
-        if now < self.resend_at {
-            return Ok(());
-        }
-        self.resend_at = now + RESEND;
-        let least = peers.iter().map(|peer| endpoint.acked(peer).0 as usize).min().unwrap_or(0);
-        while self.batches.len() > KEPT_MAX || self.batches.front().is_some_and(|batch| batch.last <= least) {
-            self.batches.pop_front();
+        let is_due = now >= self.resend_at;
+        if is_due {
+            self.resend_at = now + RESEND;
+            let least = peers.iter().map(|peer| self.acked[peer.index()]).min().unwrap_or(0);
+            let done = self.batches.partition_point(|batch| batch.last <= least);
+            self.batches.drain(..done.max(self.batches.len().saturating_sub(KEPT_MAX)));
         }
         for peer in peers.iter() {
-            let has = endpoint.acked(peer).0 as usize;
+            let (has, resent) = (self.acked[peer.index()], &mut self.resent[peer.index()]);
+            if resent.take_if(|last| has >= *last).is_none() && !is_due {
+                continue;
+            }
             let lacks = self.batches.partition_point(|batch| batch.last <= has);
             let is_late = |batch: &&Batch| batch.sent.is_some_and(|sent| now >= sent + RESEND);
             for batch in self.batches.range(lacks..).take_while(is_late).take(RESENDS) {
                 endpoint.resend(&round(batch), ReplicaSet::EMPTY.with(peer), &batch.entries)?;
+                *resent = Some(batch.last);
             }
         }
         Ok(())
+    }
+
+    /// Leader: when to [`FastPath::send`] at the latest. Where a quorum has lost a round nothing else wakes it [4].
+    pub fn resend_at(&self) -> Option<Instant> {
+        (self.leads() && !self.batches.is_empty()).then_some(self.resend_at)
     }
 
     /// Whether followers do not know yet what is decided.

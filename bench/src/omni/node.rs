@@ -140,7 +140,8 @@ impl OmniNode {
             }
             self.core.settle(&mut self.endpoint)?;
             self.send(now)?;
-            let until = self.alone_at.map_or(tick_at, |at| at.min(tick_at));
+            let until =
+                [self.alone_at, self.core.resend_at()].into_iter().flatten().fold(tick_at, Instant::min);
             // What the kernel logs for a follower can wait.
             self.endpoint.wait(until.saturating_duration_since(Instant::now()), Patience::Batch(BATCHES))?;
         }
@@ -177,7 +178,7 @@ impl OmniNode {
     fn send(&mut self, now: Instant) -> Result<(), NodeError> {
         let Self { endpoint, core, .. } = self;
         let all = self.alone_at.is_some_and(|at| now >= at);
-        core.send(endpoint, all)?;
+        core.send(endpoint, all, now)?;
         self.alone_at = match (core.has_waiting(), self.alone_at) {
             (false, _) => None,
             (true, Some(at)) if now < at => Some(at),

@@ -3,6 +3,7 @@
 use electrode::config::{Backend, EndpointConfig};
 
 use super::*;
+use crate::omni::fast::RESEND;
 use crate::site::Site;
 
 const MEMBERS: usize = 3;
@@ -10,6 +11,8 @@ const MEMBERS: usize = 3;
 struct Member {
     core: Core,
     endpoint: Endpoint,
+    /// The time, if it stands still.
+    now: Option<Instant>,
 }
 
 impl Member {
@@ -30,7 +33,13 @@ impl Member {
             ..Default::default()
         };
         let room = endpoint.payload_bytes_max();
-        Self { core: Core::new(ReplicaId(me), MEMBERS, room, true, cluster, server).unwrap(), endpoint }
+        let core = Core::new(ReplicaId(me), MEMBERS, room, true, cluster, server).unwrap();
+        Self { core, endpoint, now: None }
+    }
+
+    fn propose(&mut self) {
+        let request = self.core.paxos.get_accepted_idx() as u64;
+        self.core.propose(Op { client: 7, request, command: Bytes::from_static(b"entry") });
     }
 
     fn tick(&mut self) {
@@ -39,7 +48,7 @@ impl Member {
 
     /// Takes what has arrived, but for messages of `unheard`, and sends what there is to say.
     fn turn(&mut self, unheard: Option<ReplicaId>) {
-        let Self { core, endpoint } = self;
+        let Self { core, endpoint, now } = self;
         let mut take = |event: Event<'_>| match event {
             Event::Message { sender: Some(sender), .. } if Some(sender) == unheard => {}
             // Behind the tag of messages between members.
@@ -48,7 +57,7 @@ impl Member {
         };
         endpoint.elec_poll_message(256, &mut take).unwrap();
         core.settle(endpoint).unwrap();
-        core.send(endpoint, true).unwrap();
+        core.send(endpoint, true, now.unwrap_or_else(Instant::now)).unwrap();
         endpoint.flush().unwrap();
     }
 
@@ -62,27 +71,79 @@ impl Member {
     }
 }
 
+/// Members of which the first leads; `None` without eBPF.
+fn group(site: &Site) -> Option<Vec<Member>> {
+    if !site.has_ebpf() {
+        return None;
+    }
+    let mut members: Vec<Member> = (0..MEMBERS as u8).map(|me| Member::new(site, me)).collect();
+    while !members[0].core.leads() {
+        members.iter_mut().for_each(Member::tick);
+        (0..10).for_each(|_| members.iter_mut().for_each(|member| member.turn(None)));
+    }
+    Some(members)
+}
+
+/// They take turns until all have applied what the first of them holds.
+fn decide(members: &mut [Member]) {
+    let since = Instant::now();
+    while members.iter().any(|member| member.core.applied < members[0].core.paxos.get_accepted_idx()) {
+        members.iter_mut().for_each(|member| member.turn(None));
+        assert!(since.elapsed().as_secs() < 30, "only {} are decided", members[0].core.applied);
+    }
+}
+
+#[test]
+fn what_everybody_has_lost_is_made_up_for_after_one_timeout() {
+    let site = Site::new(MEMBERS);
+    let Some(mut members) = group(&site) else { return };
+    decide(&mut members);
+    let [leader, others @ ..] = &mut members[..] else { unreachable!("three") };
+    let began = Instant::now();
+    leader.now = Some(began);
+    for other in &mut *others {
+        other.endpoint.gate().freeze(&mut |_| {}).unwrap();
+    }
+    for _ in 0..200 {
+        leader.propose();
+        leader.turn(None);
+        for other in &mut *others {
+            other.endpoint.elec_poll_message(256, &mut |_| {}).unwrap();
+        }
+    }
+    others.iter_mut().for_each(Member::tick);
+    assert!(leader.core.applied < 100, "{} are decided", leader.core.applied);
+    assert!(leader.core.resend_at().is_some_and(|at| at <= began + RESEND));
+    leader.now = Some(began + RESEND);
+    decide(&mut members);
+}
+
+#[test]
+fn a_follower_that_falls_behind_keeps_its_cpu() {
+    let site = Site::new(MEMBERS);
+    let Some(mut members) = group(&site) else { return };
+    decide(&mut members);
+    for (entries, offers) in [(BEHIND_ENTRIES + 100, false), (100, true)] {
+        (0..entries).for_each(|_| members[0].propose());
+        decide(&mut members[..2]);
+        members[2].turn(None);
+        assert_eq!((members[0].core.turn.is_some(), members[2].core.turn.is_some()), (false, offers));
+    }
+}
+
 /// The others do not hear their leader and elect another one, while their kernels go on acknowledging what it sends. Each time that
 /// they may elect somebody there is an entry that only their kernels know of.
 #[test]
 fn what_kernels_have_acknowledged_is_the_next_leaders() {
     let site = Site::new(MEMBERS);
-    if !site.has_ebpf() {
-        return;
-    }
-    let mut members: Vec<Member> = (0..MEMBERS as u8).map(|me| Member::new(&site, me)).collect();
-    while !members[0].core.leads() {
-        members.iter_mut().for_each(Member::tick);
-        (0..10).for_each(|_| members.iter_mut().for_each(|member| member.turn(None)));
-    }
+    let Some(mut members) = group(&site) else { return };
     let old = Some(ReplicaId(0));
     let mut decided = 0;
     let next = loop {
         let [leader, others @ ..] = &mut members[..] else { unreachable!("three") };
         let before = leader.core.paxos.get_accepted_idx();
-        let entry = Op { client: 7, request: before as u64, command: Bytes::from_static(b"entry") };
-        leader.core.propose(entry);
-        let since = std::time::Instant::now();
+        leader.propose();
+        let since = Instant::now();
         // Nobody else has a turn. Once they have promised to follow another one it is decided no more.
         while leader.core.paxos.get_decided_idx() <= before && since.elapsed().as_millis() < 500 {
             leader.turn(None);
