@@ -118,3 +118,32 @@ fn load(mut socket: BatchSocket, gets: &[Get], seconds: f64, stop: &Stop) -> io:
     }
     Ok(f64::from(answered) / seconds)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_session_asks_for_its_keys_in_turn_until_an_answer_is_wrong() {
+        let [server, client] = [(); 2].map(|()| UdpSocket::bind("127.0.0.1:0").unwrap());
+        client.connect(server.local_addr().unwrap()).unwrap();
+        client.set_read_timeout(Some(PATIENCE)).unwrap();
+        server.set_read_timeout(Some(PATIENCE * TRIES as u32)).unwrap();
+        let get =
+            |number| Get { request: framed(number, "get"), answer: format!("value {number}").into_bytes() };
+        let gets: Vec<Get> = (0..KEYS).map(get).collect();
+        let error = std::thread::scope(|scope| {
+            scope.spawn(|| {
+                for nth in 0..=3 * KEYS {
+                    let (number, mut request) = (nth % KEYS, [0; 64]);
+                    let (length, from) = server.recv_from(&mut request).unwrap();
+                    assert_eq!(request[..length], gets[number].request);
+                    let value = if nth < 3 * KEYS { number } else { number + 1 };
+                    server.send_to(&framed(number, &format!("value {value}")), from).unwrap();
+                }
+            });
+            load(BatchSocket::new(client, 1), &gets, 60.0, &Stop::default()).unwrap_err()
+        });
+        assert_eq!(error.to_string(), "memcached answered value 1");
+    }
+}
