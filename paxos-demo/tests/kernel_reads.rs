@@ -78,10 +78,15 @@ fn a_kernel_that_had_no_use_for_answers_gets_them_again() {
         leader(&cluster).1 > before
     };
     wait_for("a kernel without answers", || {
-        for value in (0..=u8::MAX).cycle().take(16 * 256) {
+        // An answer that was asked for outlives one change, not two.
+        (0..2).for_each(|_| client.put(b"k", b"forget").unwrap());
+        for value in (0..64).chain(0..=u8::MAX) {
             client.put(b"k", &[value]).unwrap();
             assert_eq!(client.get(b"k").unwrap().unwrap(), [value]);
         }
+        // All has to be in vain for some time, too.
+        std::thread::sleep(Duration::from_millis(60));
+        client.put(b"k", &[u8::MAX]).unwrap();
         (!is_repeated(&mut client)).then_some(())
     });
     wait_for("an answer of the kernel", || is_repeated(&mut client).then_some(()));

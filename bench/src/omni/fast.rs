@@ -33,9 +33,10 @@ use super::wire::{CONFIG, member_of};
 /// The library's node.
 pub type Paxos = OmniPaxos<Op, MemoryStorage<Op>>;
 
-/// A round that a member has not acknowledged for so long is sent to it again [4].
+/// A round that a member has not acknowledged for so long is sent to it again, by a timer of that period [4].
 pub const RESEND: Duration = Duration::from_millis(20);
-/// Rounds that are sent again to one member at a time. Its ack brings the next ones: by the timer alone it would never catch up.
+/// Rounds that are sent again to one member at a time. A leader that is awake goes on at their ack: by the timer alone nobody
+/// catches up under load.
 const RESENDS: usize = 32;
 /// Rounds that are kept for those that lack them. Whoever lacks more asks the library.
 const KEPT_MAX: usize = 8192;
@@ -49,7 +50,7 @@ struct Batch {
     first: usize,
     last: usize,
     entries: Vec<u8>,
-    /// When it left last.
+    /// When it left first.
     sent: Option<Instant>,
 }
 
@@ -65,7 +66,7 @@ pub struct FastPath {
     batches: VecDeque<Batch>,
     /// Leader: entries of each member that the library knows of.
     acked: Vec<usize>,
-    /// Leader: the last entry that each member was sent again, while it lacks more.
+    /// Leader: the last entry that each member was sent again, until it has that.
     resent: Vec<Option<usize>>,
     /// Leader: what the followers know to be decided.
     told: usize,

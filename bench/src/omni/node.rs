@@ -26,8 +26,8 @@ const TICK: Duration = Duration::from_millis(100);
 const ELECTION_TICKS: u64 = 3;
 /// Ticks after which what was lost while a leader begins is sent again.
 const RESEND_TICKS: u64 = 1;
-/// Batches that the kernel logs for a follower before it is woken.
-const BATCHES: u64 = 1024;
+/// Entries that the kernel logs for a follower before it is woken.
+const BATCH_ENTRIES: u64 = 1024;
 /// Messages that the library makes room for at first.
 const BUFFER_MESSAGES: usize = 1024;
 
@@ -143,7 +143,8 @@ impl OmniNode {
             let until =
                 [self.alone_at, self.core.resend_at()].into_iter().flatten().fold(tick_at, Instant::min);
             // What the kernel logs for a follower can wait.
-            self.endpoint.wait(until.saturating_duration_since(Instant::now()), Patience::Batch(BATCHES))?;
+            self.endpoint
+                .wait(until.saturating_duration_since(Instant::now()), Patience::Batch(BATCH_ENTRIES))?;
         }
         Ok(())
     }

@@ -126,6 +126,13 @@ fn a_follower_that_falls_behind_keeps_its_cpu() {
     for (entries, offers) in [(BEHIND_ENTRIES + 100, false), (100, true)] {
         (0..entries).for_each(|_| members[0].propose());
         decide(&mut members[..2]);
+        // One more tells the last member's kernel what is decided.
+        members[0].propose();
+        decide(&mut members[..2]);
+        let since = Instant::now();
+        while members[0].endpoint.acked(ReplicaId(2)).0 < members[0].core.applied as u64 {
+            assert!(since.elapsed().as_secs() < 30, "its kernel does not acknowledge");
+        }
         members[2].turn(None);
         assert_eq!((members[0].core.turn.is_some(), members[2].core.turn.is_some()), (false, offers));
     }
