@@ -1,6 +1,5 @@
 //! Where the endpoints of a benchmark live: on virtual hosts, or on loopback where those cannot be had.
 
-use std::io::Write;
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 
 use electrode::Endpoint;
@@ -9,8 +8,6 @@ use electrode::fabric::{Fabric, FabricConfig, FabricError};
 use electrode::types::ReplicaId;
 
 const PORT: u16 = 7000;
-/// Set where a figure that is left out must fail the run.
-const REQUIRE: &str = "ELECTRODE_REQUIRE_EBPF";
 
 /// Hosts for one group.
 pub struct Site {
@@ -107,9 +104,5 @@ fn free_ports(count: usize) -> Vec<SocketAddr> {
 /// # Panics
 /// Under `ELECTRODE_REQUIRE_EBPF=1`.
 pub fn skipped(what: &str) {
-    assert!(
-        std::env::var_os(REQUIRE).is_none_or(|value| value != "1"),
-        "{REQUIRE}=1, but this cannot be measured: {what}"
-    );
-    writeln!(std::io::stderr(), "SKIPPED benchmarks: {what}").expect("standard error is open");
+    electrode_testkit::skip("benchmarks", what);
 }

@@ -25,7 +25,7 @@ pub fn regressions(target: &str) -> PathBuf {
 /// The corpus of a target; empty if there is none yet.
 ///
 /// # Errors
-/// If it cannot be read, or a line is none that [`write`] wrote.
+/// If it cannot be read, or a line is none that [`write()`] wrote.
 pub fn read(target: &str) -> io::Result<Vec<Vec<u8>>> {
     let path = file(target);
     let text = match fs::read_to_string(&path) {

@@ -26,7 +26,7 @@ enum Verb {
     Run {
         /// Targets; all if none is named.
         targets: Vec<String>,
-        /// Executions of each; as many as `scripts/test` asks for otherwise.
+        /// Executions of each; as many as `scripts/test --full` asks for otherwise.
         #[arg(long)]
         executions: Option<u64>,
         /// First seed.

@@ -75,13 +75,13 @@ pub trait App: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 's
     }
 
     /// Whether a command could make the state larger. Such ones are refused once [`Self::state_bytes`] is what a member can
-    /// hold ([`Builder::state_bytes_max`](crate::node::builder::Builder::state_bytes_max)); let in what deletes.
+    /// hold ([`Builder::state_bytes_max`](crate::Builder::state_bytes_max)); let in what deletes.
     fn grows(_command: &Self::Command) -> bool {
         true
     }
 
     /// What the answer to a question rests on, if a leader's kernel may give it again without asking ([`Ground`]): see
-    /// [`Builder::answers_again`](crate::node::builder::Builder::answers_again). Then [`Self::changes`] has to be right.
+    /// [`Builder::answers_again`](crate::Builder::answers_again). Then [`Self::changes`] has to be right.
     fn ground(&self, _query: &Self::Query) -> Option<Ground> {
         None
     }

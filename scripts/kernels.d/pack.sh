@@ -1,8 +1,7 @@
 # What a guest boots into: one initramfs with the test binaries, what they are linked with, and a few modules.
 
-# Test files of crate electrode that run in a guest, and two of paxos-demo, for which its program is built as well.
-guest_tests=(verifier fixtures offloads broadcast gate coexist leftovers guard privileges cycles authenticated native_xdp
-    durability netem neighbours devices answers trains ordinary_user underlays)
+# The test binaries of which guest/init runs some modules.
+guest_tests=(kernel fixtures cluster)
 guest_programs=(elecctl paxos-demo)
 # What the guest may load; a kernel that has one built in needs no file.
 guest_modules=(veth bridge sch_ingress cls_bpf act_bpf sch_netem sch_fq virtio_pci virtio_net ipv6 dummy 8021q bonding macvlan
@@ -15,8 +14,7 @@ build_binaries() {
     mkdir -p "$work/bin"
     local arguments=() name path
     for name in "${guest_tests[@]}"; do arguments+=(--test "$name"); done
-    # With the features of scripts/test, which has built them then.
-    cargo test -q --workspace --features electrode/tokio "${arguments[@]}" --no-run --message-format=json |
+    cargo test -q "${arguments[@]}" --no-run --message-format=json |
         sed -n 's/.*"kind":\["\(test\|bin\)"\].*"name":"\([a-z_-]*\)".*"executable":"\([^"]*\)".*/\2 \3/p' >"$work/executables"
     while read -r name path; do
         [[ " ${guest_tests[*]} ${guest_programs[*]} " != *" $name "* ]] || strip -o "$work/bin/$name" "$path"
@@ -46,9 +44,9 @@ pack_programs() {
     mkdir -p "$root"/{proc,sys,dev,tmp,run,etc,root,var}
     ln -s ../run "$root/var/run"
     for file in "$work"/bin/*; do copy_program "$file" "$root"; done
-    for name in "${guest_tests[@]}"; do
-        grep -qE "^ *run $name( |\$)" scripts/kernels.d/guest/init || { echo "kernels: no guest runs $name" >&2; exit 1; }
-    done
+    while read -r _ file name _; do
+        [ -n "$("$work/bin/$file" --list --format terse "${name:+$name::}")" ] || { echo "kernels: $file has no module $name" >&2; exit 1; }
+    done < <(grep -E '^ *run ' scripts/kernels.d/guest/init)
     # Fixtures are read, and programs started, where they were when the tests were compiled.
     mkdir -p "$root$PWD/electrode/tests"
     cp -r electrode/tests/fixtures "$root$PWD/electrode/tests/"

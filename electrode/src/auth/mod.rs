@@ -4,7 +4,7 @@
 //! them. With keys every datagram that a member sends to members carries a tag over its header and payload
 //! ([`tag`]), and nothing is believed of a datagram in a member's name before its tag is right: neither in the
 //! kernel programs nor here. What a client sends carries none, unless clients need a key, too
-//! ([`EndpointConfig::client_keys`](crate::EndpointConfig::client_keys)).
+//! ([`EndpointConfig::client_keys`](crate::config::EndpointConfig::client_keys)).
 //!
 //! Three things go together in this:
 //!

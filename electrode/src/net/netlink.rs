@@ -192,8 +192,9 @@ mod tests {
     fn nothing_that_was_queued_before_a_loss_is_heard_after_it() {
         const RTNLGRP_LINK: u32 = 1;
         let Ok(netns) = crate::fabric::NetNs::new() else {
-            return println!(
-                "SKIPPED nothing_that_was_queued_before_a_loss_is_heard_after_it: it needs root"
+            return electrode_testkit::skip(
+                "nothing_that_was_queued_before_a_loss_is_heard_after_it",
+                "it needs root",
             );
         };
         let subscribe = || Netlink::<RouteNetlinkMessage>::subscribe(NETLINK_ROUTE, &[RTNLGRP_LINK]);

@@ -31,11 +31,11 @@ pub mod victim;
 #[cfg(all(feature = "fabric", feature = "ebpf"))]
 pub mod zerocopy;
 
-use std::io::Write;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use electrode::config::TcMechanism;
+pub use electrode_testkit::skip;
 
 /// Ends the threads that look at it, however the test ends: a scope waits for them.
 pub struct StopOnDrop<'a>(pub &'a AtomicBool);
@@ -45,9 +45,6 @@ impl Drop for StopOnDrop<'_> {
         self.0.store(true, Ordering::SeqCst);
     }
 }
-
-/// Set where a skipped privileged test must fail the run.
-const REQUIRE: &str = "ELECTRODE_REQUIRE_EBPF";
 
 const CAP_NET_ADMIN: u32 = 12;
 const CAP_SYS_ADMIN: u32 = 21;
@@ -84,15 +81,6 @@ pub fn tcx() -> bool {
 /// How TC programs can be attached here.
 pub fn mechanisms() -> Vec<TcMechanism> {
     if tcx() { vec![TcMechanism::Tcx, TcMechanism::Clsact] } else { vec![TcMechanism::Clsact] }
-}
-
-/// Reports a skipped test, for a reason that the test found itself; fails it where skipping is forbidden.
-pub fn skip(test_name: &str, reason: &str) {
-    if std::env::var_os(REQUIRE).is_some_and(|value| value == "1") {
-        panic!("{test_name} must not be skipped ({REQUIRE}=1): {reason}");
-    }
-    // Not `eprintln`: the harness captures that, and a skip that nobody sees is a defect.
-    writeln!(std::io::stderr(), "SKIPPED {test_name}: {reason}").expect("standard error is open");
 }
 
 /// What this process lacks, if anything.

@@ -57,7 +57,7 @@ const MEMBERS: &str = "ELECTRODE_TEST_MEMBERS";
 const ME: &str = "ELECTRODE_TEST_ME";
 const READY: &str = "READY";
 
-/// The process that is killed; the test binary calls this in a test named `process_with_an_endpoint` that is ignored.
+/// The process that is killed; the test binary calls this in a test named `child_with_an_endpoint` that is ignored.
 pub fn run() {
     let Some(path) = std::env::var_os(NETNS) else { return };
     let said = |name| std::env::var(name).unwrap();
@@ -87,7 +87,7 @@ impl Victim {
     pub fn start(fabric: &Fabric, n: usize, me: usize, attachment: Attachment) -> Self {
         let list: Vec<_> = members(fabric, n).iter().map(ToString::to_string).collect();
         let child = Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", "process_with_an_endpoint", "--ignored", "--nocapture"])
+            .args(electrode_testkit::only("leftovers::child_with_an_endpoint"))
             .env(NETNS, fabric.host(me).netns().path())
             .env(ATTACHMENT, format!("{attachment:?}"))
             .env(MEMBERS, list.join(","))

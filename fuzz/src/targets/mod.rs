@@ -25,7 +25,7 @@ pub struct Target {
     pub words: &'static [&'static [u8]],
     /// Longest input that is worth making.
     pub bytes_max: usize,
-    /// Executions in `scripts/test`, in thousands.
+    /// Executions in `scripts/test --full`, in thousands.
     pub thousands: u64,
 }
 

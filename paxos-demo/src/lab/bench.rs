@@ -226,7 +226,7 @@ pub fn write_json(report: &Report, path: &Path) -> Result<(), BenchError> {
 /// Names the commit that is measured; `scripts/bench` sets it before it builds.
 const COMMIT_VARIABLE: &str = "ELECTRODE_COMMIT";
 
-/// The commit that is measured: what [`COMMIT_VARIABLE`] says, for the source tree may change while a series of
+/// The commit that is measured: what `ELECTRODE_COMMIT` says, for the source tree may change while a series of
 /// comparisons runs; without it that of the tree that was built, if it is still there.
 pub fn commit() -> String {
     said_or(std::env::var(COMMIT_VARIABLE).ok(), commit_of_tree)

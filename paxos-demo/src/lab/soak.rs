@@ -1,7 +1,7 @@
 //! `paxos-demo soak`: a group under full load for a long time. Does anything grow, does every packet have its counter,
 //! and is anything left?
 //!
-//! [`sample`] looks at each process once a second and [`judge`] says whether what it holds grows; [`cut`] reads all
+//! [`sample`] looks at each process once a second and [`mod@judge`] says whether what it holds grows; [`cut`] reads all
 //! counters at one moment, before and after the load, and [`ledger`] balances them; [`leftovers`] looks at the machine
 //! when all is over.
 

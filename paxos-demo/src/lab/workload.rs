@@ -1,5 +1,5 @@
 //! Load: N client sessions over one socket in one thread, every answer checked. In a closed loop each session asks
-//! as soon as it was answered; in an open one requests arrive at a fixed rate ([`arrivals`]).
+//! as soon as it was answered; in an open one requests arrive at a fixed rate (`arrivals`).
 //!
 //! The generator shares two CPUs with the replicas that it measures, so it must be cheap: replies are taken
 //! and requests sent in batches, and nothing is allocated per request. It must be right as well: each session

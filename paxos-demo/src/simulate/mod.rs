@@ -2,7 +2,7 @@
 //!
 //! The replica core, its driver and the user-space half of the library are those that ship; only sockets,
 //! kernel programs, clock and disk are replaced. The kernel programs are [`electrode::model`], stopped between
-//! any two of their steps, on two CPUs a replica. Or they are the bytecode ([`whole`], [`bytecode`]): then
+//! any two of their steps, on two CPUs a replica. Or they are the bytecode (`whole`, `bytecode`): then
 //! programs, and calls of the fast path, which is the one that ships, are one event each.
 //!
 //! ```text
@@ -18,7 +18,7 @@
 //!
 //! A [`story`] is told in the same world: its lines take the place of random faults.
 //!
-//! What must hold is checked from outside ([`check`]): frames, calls of fast path and disk, what is handed to
+//! What must hold is checked from outside (`check`): frames, calls of fast path and disk, what is handed to
 //! the replica and what it wants done. A seed decides everything; the same seed gives the same trace.
 
 mod bytecode;

@@ -4,7 +4,7 @@
 //! line says so. It is told twice. As it stands every line and every checker must hold. With the bug that it
 //! names planted, one of them must not: that is what makes it a test of its rule.
 //!
-//! [`script`] reads a story, [`stage`] carries out what it does to packets and programs, [`play`] runs it.
+//! `script` reads a story, `stage` carries out what it does to packets and programs, `play` runs it.
 
 mod play;
 mod script;

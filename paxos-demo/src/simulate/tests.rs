@@ -2,6 +2,7 @@
 //!
 //! `paxos-demo simulate --seeds N` is the longer run of the same.
 
+use electrode_testkit::by_tier;
 use fastrand::Rng;
 
 use super::command::run_seeds;
@@ -11,9 +12,26 @@ use electrode_replica::core::plant::Plant;
 use electrode_replica::node::config::Durability;
 
 /// Seeds that are clean in every run of the tests.
-const SEEDS: u64 = 2000;
+fn clean_seeds() -> u64 {
+    by_tier(60, 2000)
+}
+
 /// Seeds within which each planted bug has to be noticed. Most are within ten; P2 shows in one of a thousand.
 const PLANT_SEEDS: u64 = 5000;
+
+/// The first seed that exposes each planted bug. The default tier starts its search there, and the full tier at 0.
+/// A protocol change can move these seeds, which only makes the search longer; the test prints the seeds that it found.
+#[rustfmt::skip]
+const RECORDED_SEEDS: &[(Plant, u64)] = {
+    use Plant::*;
+    &[
+        (A1, 0), (A2, 1), (A3, 1), (A4, 0), (A5, 0), (A6, 6), (A7, 6), (A8, 177), (A9, 4),
+        (A11, 2), (A17, 0), (B1, 0), (B2, 0), (B3, 3), (B4, 2), (P1, 0), (P2, 930), (P3, 0),
+        (P4, 0), (P5, 0), (P6, 83), (P7, 0), (P8, 213), (P9, 0), (P10, 1), (P11, 1), (P12, 28),
+        (P13, 54), (P14, 9), (P15, 203), (P16, 49), (P17, 6), (P18, 161), (P19, 163), (P20, 0), (P21, 26),
+        (P22, 3), (P23, 59), (P24, 2), (P25, 19), (P26, 307), (P27, 9), (P28, 36), (K1, 44), (K2, 17),
+    ]
+};
 
 #[test]
 fn a_seed_replays_to_the_last_event() {
@@ -27,13 +45,13 @@ fn a_seed_replays_to_the_last_event() {
 
 #[test]
 fn no_rule_is_broken() {
-    let summary = run_seeds(0, SEEDS, &Setting::default(), None);
+    let summary = run_seeds(0, clean_seeds(), &Setting::default(), None);
     if let Some(outcome) = summary.violation {
         panic!("seed {}: {}", outcome.seed, outcome.violation.expect("it has one"));
     }
     let coverage = summary.coverage;
     let enough =
-        [coverage.views, coverage.snapshots, coverage.played_back].iter().all(|times| *times > SEEDS);
+        [coverage.views, coverage.snapshots, coverage.played_back].iter().all(|times| *times > clean_seeds());
     assert!(enough, "too little happened: {coverage:?}");
 }
 
@@ -50,6 +68,9 @@ fn a_member_that_knows_nobody_who_is_left_asks_for_a_newer_file() {
         let outcome = run_in(weather, rng, seed, &Setting { trace: true, ..Setting::default() });
         assert_eq!(outcome.violation.map(|violation| violation.to_string()), None, "seed {seed}");
         asked += outcome.lines.iter().filter(|line| line.ends_with("gets a new cluster.toml")).count();
+        if asked > 0 && !electrode_testkit::is_full_tier() {
+            break;
+        }
     }
     assert!(asked > 0, "no seed has come to that");
 }
@@ -58,7 +79,9 @@ fn a_member_that_knows_nobody_who_is_left_asks_for_a_newer_file() {
 fn planted_bugs_are_noticed() {
     for plant in Plant::ALL.iter().filter(|plant| !plant.needs_story()) {
         let setting = Setting { plants: (*plant).into(), ..Setting::default() };
-        let summary = run_seeds(0, PLANT_SEEDS, &setting, None);
+        let recorded = RECORDED_SEEDS.iter().find(|(recorded, _)| recorded == plant);
+        let (_, seed) = recorded.unwrap_or_else(|| panic!("{plant} is missing from RECORDED_SEEDS"));
+        let summary = run_seeds(by_tier(*seed, 0), PLANT_SEEDS, &setting, None);
         let outcome = summary.violation.unwrap_or_else(|| {
             panic!("{plant} ({}) went unnoticed in {PLANT_SEEDS} seeds", plant.describe())
         });

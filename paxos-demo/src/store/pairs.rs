@@ -19,7 +19,7 @@ use super::watches::Watches;
 const SWEEP_PAIRS: usize = 8;
 /// What a pair counts besides its bytes where all replicas must count alike: not quite what it takes.
 pub(super) const PAIR_OVERHEAD_BYTES: u64 = 128;
-/// What a pair takes besides its bytes, about. `tests/footprint.rs` measures it.
+/// What a pair takes besides its bytes, about. `tests/simulation/footprint.rs` measures it.
 pub const PAIR_MEMORY_BYTES: u64 = 130;
 /// What a deadline takes, about.
 const DEADLINE_MEMORY_BYTES: u64 = 50;

@@ -6,16 +6,19 @@ mod privileged;
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net as unix;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
-use std::sync::LazyLock;
-use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use electrode_testkit::by_tier;
 use paxos_demo::cli::BackendChoice;
 use paxos_demo::client::Client;
 use paxos_demo::cluster::{Cluster, Spec};
 use paxos_demo::stop::Stop;
+use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
 
 pub use self::privileged::privileged;
 
@@ -48,20 +51,35 @@ pub fn loopback(replicas: usize) -> Spec {
     spec
 }
 
+/// Raises the timeouts so that a busy machine neither ends a view nor fails a request.
+pub fn patient(mut spec: Spec) -> Spec {
+    spec.timeouts.leader_timeout_ms = 60_000;
+    spec.timeouts.request_timeout_ms = 120_000;
+    spec
+}
+
+/// Like [`patient`], and clients do not resend, so that a test can count requests. The network must lose nothing.
+pub fn without_retries(mut spec: Spec) -> Spec {
+    spec.timeouts.client_retry_ms = 60_000;
+    patient(spec)
+}
+
 pub fn start(spec: Spec) -> Cluster {
     Cluster::start(spec, &Stop::default()).unwrap_or_else(|error| panic!("{error}"))
 }
 
-/// The first of `count` ports in a row that are free now, and given to no other test of this program. Nothing is bound to find out: a
-/// process that another test starts would have it for longer, until it runs its own program.
+/// The first of `count` consecutive TCP ports that are free now, and reserved against other tests until this process ends.
 pub fn free_ports(count: u16) -> u16 {
-    static BEGIN: LazyLock<u64> = LazyLock::new(paxos_demo::session::random_id);
-    static GIVEN: AtomicU16 = AtomicU16::new(0);
+    // An abstract Unix socket holds the reservation. Binding the port itself would not do: a child that another test
+    // forks would keep it bound until it calls `exec`.
+    let reserve = |port: u16| {
+        let name = unix::SocketAddr::from_abstract_name(format!("electrode-test-port-{port}")).unwrap();
+        unix::UnixDatagram::bind_addr(&name).ok().filter(|_| TcpStream::connect(("127.0.0.1", port)).is_err())
+    };
     for _ in 0..1000 {
-        let given = GIVEN.fetch_add(count, Ordering::Relaxed);
-        let first = 20_000 + u16::try_from((*BEGIN % 12_000 + u64::from(given)) % 12_000).unwrap();
-        let free = |port| TcpStream::connect(("127.0.0.1", port)).is_err();
-        if (first..first + count).all(free) {
+        let first = fastrand::u16(20_000..32_000);
+        if let Some(reservations) = (first..first + count).map(reserve).collect::<Option<Vec<_>>>() {
+            std::mem::forget(reservations);
             return first;
         }
     }
@@ -98,12 +116,18 @@ impl Drop for KillOnDrop {
     }
 }
 
+/// Paces a background writer in the default tier, where it would take the CPUs from other tests while its own test waits.
+pub fn throttle() {
+    std::thread::sleep(by_tier(Duration::from_millis(1), Duration::ZERO));
+}
+
 /// Writes numbers, each as a key, until it is told to stop; how many. No write may fail.
 pub fn write_until(stop: &AtomicBool, mut client: Client) -> u32 {
     let mut written = 0_u32;
     while !stop.load(Ordering::Relaxed) {
         client.put(&written.to_le_bytes(), b"written").unwrap();
         written += 1;
+        throttle();
     }
     written
 }
@@ -116,6 +140,13 @@ pub fn alive(pid: u32) -> bool {
 pub fn signal(pid: u32, signal: i32) {
     // SAFETY: takes numbers only.
     assert_eq!(unsafe { libc::kill(pid as i32, signal) }, 0);
+}
+
+/// Stops a process that the test started, and waits until it has stopped.
+pub fn pause(pid: u32) {
+    signal(pid, libc::SIGSTOP);
+    let pid = Pid::from_raw(pid as i32).unwrap();
+    waitid(WaitId::Pid(pid), WaitIdOptions::STOPPED).unwrap();
 }
 
 /// Processes whose parent is `pid`.

@@ -9,7 +9,7 @@ use paxos_demo::cluster::Cluster;
 use paxos_demo::node::NodeStatus;
 use paxos_demo::status::RoleName;
 
-use super::{PATIENCE, StopOnDrop, program, wait_for};
+use super::{PATIENCE, StopOnDrop, program, throttle, wait_for};
 
 /// Written by each [`work`].
 pub const KEYS: u32 = 200;
@@ -97,6 +97,7 @@ pub fn under_load<T>(mut client: Client, change: impl FnOnce() -> T) -> T {
                 let key = written.load(Ordering::Relaxed);
                 client.put(&key.to_le_bytes(), &value(key)).unwrap();
                 written.store(key + 1, Ordering::Relaxed);
+                throttle();
             }
             client
         });

@@ -78,7 +78,7 @@ fn pipelines_locks_and_a_limiter_of_redis_py() {
     // The one that Debian's packages are for.
     let python = || Command::new("/usr/bin/python3");
     if !python().args(["-c", "import redis, limits"]).output().is_ok_and(|output| output.status.success()) {
-        return println!("SKIPPED redis-py: install Debian's python3-redis and python3-limits");
+        return electrode_testkit::skip("redis-py", "install Debian's python3-redis and python3-limits");
     }
     let client = |address: SocketAddr, stage: &Stage| {
         let arguments = ["-uc", include_str!("libraries.py"), &format!("redis://{address}/1")];

@@ -256,9 +256,7 @@ const THREE: World = World { replicas: 3, views: 2, ops: 1, time: 4, restarts: 1
 
 #[test]
 fn only_the_last_leader_reads_by_itself() {
-    let checker = THREE.checker().spawn_bfs().join();
-    println!("{} states, at most {} steps", checker.unique_state_count(), checker.max_depth() - 1);
-    checker.assert_properties();
+    crate::search(THREE);
 }
 
 #[test]

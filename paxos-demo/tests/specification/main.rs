@@ -34,19 +34,40 @@ mod state;
 mod tails;
 mod voters;
 
+use std::fmt::Debug;
+use std::hash::Hash;
 use std::num::NonZeroUsize;
 
 use bounds::Bounds;
+use electrode_testkit::{by_tier, is_full_tier};
 use plants::{EXPECTED, Expected};
 use properties::C1_KEPT;
 use specification::{Action, Specification};
-use stateright::{Checker, HasDiscoveries, Model};
+use stateright::{Checker, Expectation, HasDiscoveries, Model};
 
 /// Searches a whole world: nothing that must hold is violated, and everything that must happen somewhere does.
 fn holds(name: &str, bounds: Bounds) {
-    let checker = Specification { bounds }.checker().spawn_bfs().join();
-    println!("{name}: {} states, at most {} steps", checker.unique_state_count(), checker.max_depth() - 1);
-    checker.assert_properties();
+    print!("{name}: ");
+    search(Specification { bounds });
+}
+
+/// Checks all properties of `model`. The default tier visits only the states nearest to the start, and checks the invariants there.
+fn search<M>(model: M)
+where
+    M: Model + Send + Sync + 'static,
+    M::State: Clone + Debug + Hash + PartialEq + Send + Sync,
+    M::Action: Clone + Debug + PartialEq,
+{
+    let (properties, states_max) = (model.properties(), by_tier(200_000, usize::MAX));
+    let checker = model.checker().target_state_count(states_max).spawn_bfs().join();
+    println!("{} states, at most {} steps", checker.unique_state_count(), checker.max_depth() - 1);
+    if checker.state_count() < states_max {
+        return checker.assert_properties();
+    }
+    for invariant in properties.iter().filter(|property| property.expectation == Expectation::Always) {
+        let steps = checker.discovery(invariant.name).map(|path| path.into_actions());
+        assert_eq!(steps, None, "these steps violate \"{}\"", invariant.name);
+    }
 }
 
 /// The steps to a violation, if there is one within `steps` of them.
@@ -84,7 +105,7 @@ fn holds_when_what_was_not_synced_is_lost() {
 }
 
 #[test]
-#[ignore = "minutes, and more memory: cargo test --release --test specification -- --ignored --nocapture"]
+#[ignore = "minutes, and more memory: see paper-notes/specification.md"]
 fn holds_in_larger_worlds() {
     holds("two crashes", Bounds { restarts: 2, ..Bounds::CRASHES });
     holds("a crash, three views", Bounds { views: 3, ..Bounds::CRASHES });
@@ -93,19 +114,23 @@ fn holds_in_larger_worlds() {
     holds("five replicas, three views, one op", Bounds { replicas: 5, ops: 1, views: 3, ..Bounds::SMALL });
 }
 
-/// Each broken rule is noticed by its property, after exactly as many steps as are written down.
+/// Each planted bug violates its property within the recorded number of steps. The full tier also checks that no shorter
+/// path does, and that the bug loses a committed op.
 #[test]
 fn planted_bugs_are_noticed() {
     for Expected { plant, bounds, noticed: (property, steps), lost } in EXPECTED {
-        let claims = [Some((*property, *steps)), lost.map(|steps| (C1_KEPT, steps))];
+        let claims =
+            [Some((*property, *steps)), lost.filter(|_| is_full_tier()).map(|steps| (C1_KEPT, steps))];
         for (property, steps) in claims.into_iter().flatten() {
             let Some(story) = violated(*bounds, property, steps) else {
                 panic!("{plant:?} is not noticed by \"{property}\" within {steps} steps");
             };
             println!("{plant:?}: {property}");
             story.iter().for_each(|action| println!("    {action:?}"));
-            let sooner = violated(*bounds, property, steps - 1).map(|story| story.len());
-            assert_eq!(sooner, None, "{plant:?} is noticed by \"{property}\" sooner");
+            if is_full_tier() {
+                let sooner = violated(*bounds, property, steps - 1).map(|story| story.len());
+                assert_eq!(sooner, None, "{plant:?} is noticed by \"{property}\" sooner");
+            }
         }
     }
 }

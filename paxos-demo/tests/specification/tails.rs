@@ -188,9 +188,7 @@ const THREE: World = World { replicas: 3, views: 2, ops: 2, broken: Broken::Noth
 #[test]
 fn a_follower_reads_all_that_was_committed() {
     for world in [THREE, World { replicas: 4, ops: 1, ..THREE }] {
-        let checker = world.checker().spawn_bfs().join();
-        println!("{} states, at most {} steps", checker.unique_state_count(), checker.max_depth() - 1);
-        checker.assert_properties();
+        crate::search(world);
     }
 }
 

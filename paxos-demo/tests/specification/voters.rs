@@ -251,9 +251,7 @@ const FOUR: World =
 
 #[test]
 fn voters_change_and_nothing_is_lost() {
-    let checker = FOUR.checker().spawn_bfs().join();
-    println!("{} states, at most {} steps", checker.unique_state_count(), checker.max_depth() - 1);
-    checker.assert_properties();
+    crate::search(FOUR);
 }
 
 #[test]

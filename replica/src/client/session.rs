@@ -7,7 +7,7 @@
 //! session ends there ([`Session::renew`] starts another), for a late copy must not meet a reused number.
 //!
 //! A command that does not fit a datagram goes out in windows of numbered parts: the next window when the leader
-//! says what it has ([`transfer`]). It is executed only once all parts were there, so as long as the last part was not
+//! says what it has (`transfer`). It is executed only once all parts were there, so as long as the last part was not
 //! sent nothing can have been applied. A result that does not fit is pulled in the same way; if the leader does
 //! not have it any more, the session reads again.
 //!

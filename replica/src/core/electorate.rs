@@ -11,7 +11,7 @@ use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
 use serde::{Deserialize, Serialize};
 
 /// From this view on voters can change: there each possible member has its turn to lead, whoever votes. A group comes here when that
-/// is asked for, or [a write](super::recent) that the first release does not know, which believes in no such view.
+/// is asked for, or a write that the first release does not know, which believes in no such view.
 pub const CHANGEABLE: View = View(1 << 40);
 
 /// Those that vote.

@@ -1,6 +1,15 @@
 //! Members of one group in this process, over loopback, as the authors of services use them.
 
+mod diverge;
+mod example;
+#[cfg(feature = "ebpf")]
+mod kernel;
 mod life;
+mod nothing_left;
+#[cfg(feature = "ebpf")]
+#[path = "../../../paxos-demo/tests/common/privileged.rs"]
+mod privileged;
+mod readme;
 mod releases;
 mod requests;
 

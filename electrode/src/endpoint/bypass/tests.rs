@@ -29,7 +29,7 @@ struct Pair {
 impl Pair {
     fn new(test: &str, tc: TcMechanism) -> Option<Self> {
         let Ok(fabric) = Fabric::new(FabricConfig { hosts: 2, ..FabricConfig::default() }) else {
-            println!("SKIPPED {test}: it needs root");
+            electrode_testkit::skip(test, "it needs root");
             return None;
         };
         fabric.host(1).netns().run(|| ethtool("eth0", ETHTOOL_SGRO, 1)).unwrap().unwrap();

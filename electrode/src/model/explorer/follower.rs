@@ -269,6 +269,7 @@ fn no_interleaving_acks_what_a_drain_does_not_return() {
 
 /// The same with three Prepares on two CPUs.
 #[test]
+#[ignore = "full tier"]
 fn three_packets_on_two_cpus() {
     for (name, script, slots) in [
         ("view change", view_change(1), 4),

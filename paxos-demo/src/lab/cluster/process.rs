@@ -75,7 +75,7 @@ impl ReplicaProcess {
         last_words(&self.log)
     }
 
-    /// Asks it to end at once, since the others end as well (SIGINT). [`ReplicaProcess::reap`] waits for it.
+    /// Asks it to end at once, since the others end as well (SIGINT). `ReplicaProcess::reap` waits for it.
     pub fn terminate(&self) {
         self.signal(libc::SIGINT);
     }

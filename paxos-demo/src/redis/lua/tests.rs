@@ -180,7 +180,7 @@ fn what_goes_beyond_a_limit_is_refused_whole() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(2000))]
+    #![proptest_config(ProptestConfig::with_cases(electrode_testkit::by_tier(256, 2000)))]
 
     #[test]
     fn patterns_are_those_of_lua(

@@ -1,5 +1,5 @@
 //! One file a question. Most work on [`crate::storage::files::SimFiles`] and step by hand; processes that are
-//! killed and disks that are full are real, in `tests/storage.rs`.
+//! killed and disks that are full are real, in `paxos-demo/tests/cluster/storage.rs`.
 
 mod background;
 mod crash;

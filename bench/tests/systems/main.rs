@@ -1,0 +1,8 @@
+//! The systems and workloads that the benchmarks compare give correct results.
+
+#[path = "../../../paxos-demo/tests/common/privileged.rs"]
+mod privileged;
+
+mod omnipaxos;
+mod transactions;
+mod visits;

@@ -1,0 +1,20 @@
+//! Tests of the public API and the examples that also apply to a build without eBPF.
+
+#[path = "../common/mod.rs"]
+mod common;
+
+#[cfg(feature = "tokio")]
+mod async_endpoint;
+mod errors;
+#[cfg(feature = "fabric")]
+mod fabric;
+#[cfg(feature = "fabric")]
+mod fabric_lifetime;
+mod full_socket;
+#[cfg(feature = "fabric")]
+mod log_example;
+mod minimum_rust;
+mod old_paths;
+mod quiet;
+#[cfg(feature = "fabric")]
+mod quorum_example;

@@ -1,0 +1,137 @@
+//! Packets that reach their member without meeting its program: it takes them all the same, and says why they come so.
+
+use std::time::Instant;
+
+use crate::common::actor::Actor;
+use crate::common::foreign::{Foreign, command};
+use crate::common::group::{Seen, open};
+use crate::common::hosts::{DEADLINE, fabric};
+use crate::common::{has_tcx, privileged};
+use electrode::Endpoint;
+use electrode::config::Backend;
+use electrode::fabric::{Fabric, Family, NetNs};
+use electrode::types::{OpNumber, ReplicaId, View};
+
+/// A leader at host 0, and what it and its follower at host 1 have done.
+struct Pair<'a> {
+    leader: Actor,
+    follower: Endpoint,
+    netns: &'a NetNs,
+    seen: Seen,
+    op: u64,
+}
+
+impl<'a> Pair<'a> {
+    fn new(fabric: &'a Fabric) -> Self {
+        let mut follower = open(fabric, 2, 1, &|c| c.backend = Backend::Ebpf);
+        follower.gate().follow(View(0), ReplicaId(0), OpNumber(0)).unwrap();
+        let (leader, netns) = (Actor::new(fabric, 0), fabric.host(1).netns());
+        Self { leader, follower, netns, seen: Seen::default(), op: 0 }
+    }
+
+    /// Op after op arrives, until something holds.
+    fn work_until(&mut self, what: &str, holds: impl Fn(&Endpoint) -> bool) {
+        let since = Instant::now();
+        while !holds(&self.follower) {
+            assert!(since.elapsed() < DEADLINE, "{what}: {:?}", self.follower.bypassed());
+            self.op += 1;
+            self.leader.prepare_ops(self.follower.local_addr(), [self.op]);
+            let Self { follower, seen, op, .. } = self;
+            self.netns.run(|| seen.until(follower, "the op", |seen| seen.log.len() as u64 == *op)).unwrap();
+        }
+    }
+
+    /// Without the program, and then with it again.
+    fn says_why(&mut self, reason: &str, mend: impl FnOnce()) {
+        self.work_until(reason, |follower| follower.bypassed().is_some_and(|why| why.contains(reason)));
+        assert_eq!(self.follower.stats().unwrap().logged_by_kernel, 0);
+        mend();
+        self.work_until("the fast path", |follower| follower.bypassed().is_none());
+        assert!(self.follower.stats().unwrap().logged_by_kernel > 0);
+    }
+}
+
+#[test]
+fn a_program_in_front_that_ends_the_line() {
+    const NAME: &str = "a_program_in_front_that_ends_the_line";
+    if !privileged(NAME) || !has_tcx(NAME) {
+        return;
+    }
+    let fabric = fabric(2, Family::V4);
+    let in_front = Foreign::ending_the_line(fabric.host(1).netns());
+    Pair::new(&fabric).says_why("another program in front of it", || drop(in_front));
+}
+
+/// Gives host 1 a macvlan above `eth0`, and its address to that. Whether this kernel has such devices.
+fn address_to_macvlan(fabric: &Fabric) -> bool {
+    let (netns, addr) = (fabric.host(1).netns(), fabric.host(1).addr());
+    let made =
+        netns.command("ip").args("link add upper link eth0 type macvlan mode bridge".split(' ')).output();
+    if !made.unwrap().status.success() {
+        println!("this kernel has no macvlan");
+        return false;
+    }
+    command(netns, &format!("ip addr add {addr}/24 dev upper"));
+    command(netns, "ip link set upper up");
+    command(netns, &format!("ip addr del {addr}/24 dev eth0"));
+    true
+}
+
+/// Where host 0 sends what is for host 1.
+fn reach_at(fabric: &Fabric, mac: &str) {
+    let addr = fabric.host(1).addr();
+    command(fabric.host(0).netns(), &format!("ip neigh replace {addr} lladdr {mac} dev eth0 nud permanent"));
+}
+
+fn mac_of(fabric: &Fabric, device: &str) -> String {
+    let shown = command(fabric.host(1).netns(), &format!("ip -brief link show dev {device}"));
+    shown.split_whitespace().nth(2).unwrap().to_owned()
+}
+
+/// The parent answers for the address of a macvlan beside it, and gets its packets.
+#[test]
+fn a_macvlan_beside_its_parent() {
+    if !privileged("a_macvlan_beside_its_parent") {
+        return;
+    }
+    let fabric = fabric(2, Family::V4);
+    if !address_to_macvlan(&fabric) {
+        return;
+    }
+    reach_at(&fabric, &mac_of(&fabric, "eth0"));
+    let mend = || reach_at(&fabric, &mac_of(&fabric, "upper"));
+    Pair::new(&fabric).says_why("come by another interface", mend);
+}
+
+/// As some bonds have it, and bridges: the stack takes such frames, and the program leaves them to it.
+#[test]
+fn frames_for_another_hardware_address() {
+    if !privileged("frames_for_another_hardware_address") {
+        return;
+    }
+    let fabric = fabric(2, Family::V4);
+    reach_at(&fabric, "ff:ff:ff:ff:ff:ff");
+    let mend = || reach_at(&fabric, &mac_of(&fabric, "eth0"));
+    Pair::new(&fabric).says_why("another hardware address than that of", mend);
+}
+
+#[test]
+fn an_address_that_goes_to_another_interface_takes_the_programs_along() {
+    const NAME: &str = "an_address_that_goes_to_another_interface_takes_the_programs_along";
+    if !privileged(NAME) || !has_tcx(NAME) {
+        return;
+    }
+    let fabric = fabric(2, Family::V4);
+    let mut pair = Pair::new(&fabric);
+    let logged = |follower: &Endpoint| follower.stats().unwrap().logged_by_kernel;
+    pair.work_until("the fast path", |follower| logged(follower) > 0);
+    if !address_to_macvlan(&fabric) {
+        return;
+    }
+    reach_at(&fabric, &mac_of(&fabric, "upper"));
+    let said = "is on upper now, and no longer on eth0; they are attached again";
+    pair.work_until(said, |follower| follower.bypassed().is_some_and(|why| why.contains(said)));
+    let before = logged(&pair.follower);
+    pair.work_until("the fast path", |follower| logged(follower) > before);
+    pair.work_until("its end", |follower| follower.bypassed().is_none());
+}

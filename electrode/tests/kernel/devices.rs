@@ -1,0 +1,207 @@
+//! The fast path on the kinds of interface that hosts have their address on. A kernel without one of them says so; `scripts/kernels`
+//! has some with all of them.
+
+use std::net::SocketAddr;
+
+use crate::common::broadcaster::{count, everybody_but_me, resolve};
+use crate::common::capture::{Capture, Tap};
+use crate::common::foreign::command;
+use crate::common::group::{PORT, commit, group, open};
+use crate::common::hosts::{fabric, pass_stubs, wait_until};
+use crate::common::privileged;
+use electrode::Endpoint;
+use electrode::abi::Verdict;
+use electrode::config::{Backend, EndpointConfig, Hook};
+use electrode::fabric::{Fabric, Family, NetNs};
+use electrode::types::{ReplicaId, ReplicaSet};
+
+const N: usize = 3;
+const PAYLOAD: &[u8] = b"an ordinary payload";
+
+/// Whether this kernel makes such a device, `elec-try`.
+fn exists(netns: &NetNs, what: &str) -> bool {
+    let made = netns.command("ip").args(["link", "add"]).args(what.split_whitespace()).output().unwrap();
+    if !made.status.success() {
+        println!("this kernel has no `{what}`: {}", String::from_utf8_lossy(&made.stderr).trim());
+    }
+    made.status.success()
+}
+
+/// Kernels copy the round and acknowledge it.
+fn takes_the_fast_path(fabric: &Fabric, members: &[SocketAddr]) {
+    let mut endpoints = group(fabric, N, |c| (c.backend, c.members) = (Backend::Ebpf, members.to_vec()));
+    resolve(&mut endpoints[0], everybody_but_me(N));
+    commit(&mut endpoints, PAYLOAD);
+    assert_eq!(count(&endpoints[0], Verdict::CloneSent), N as u64 - 1);
+    for (member, endpoint) in endpoints.iter().enumerate().skip(1) {
+        let stats = endpoint.stats().unwrap();
+        assert_eq!(count(endpoint, Verdict::TxAck), 1, "{member}, {}: {stats:?}", endpoint.choice());
+    }
+}
+
+/// With the hosts' addresses on devices of this kind, above `eth0`.
+fn works_above_eth0(test: &str, kind: &str) {
+    if !privileged(test) {
+        return;
+    }
+    let fabric = fabric(N, Family::V4);
+    for host in fabric.hosts() {
+        let (netns, addr) = (host.netns(), host.addr());
+        if !exists(netns, &format!("upper link eth0 type {kind}")) {
+            return;
+        }
+        command(netns, "ip addr flush dev eth0");
+        command(netns, &format!("ip addr add {addr}/24 dev upper"));
+        command(netns, "ip link set upper up");
+        // Otherwise eth0 answers for it, with its own hardware address, and gets its packets.
+        netns.run(|| std::fs::write("/proc/sys/net/ipv4/conf/all/arp_ignore", "1")).unwrap().unwrap();
+    }
+    let members: Vec<SocketAddr> = fabric.hosts().iter().map(|host| (host.addr(), PORT).into()).collect();
+    takes_the_fast_path(&fabric, &members);
+}
+
+#[test]
+fn macvlan() {
+    works_above_eth0("macvlan", "macvlan mode bridge");
+}
+
+#[test]
+fn ipvlan() {
+    works_above_eth0("ipvlan", "ipvlan mode l2");
+}
+
+#[test]
+fn vlan() {
+    works_above_eth0("vlan", "vlan id 7");
+}
+
+/// Cards take the tags off before XDP. Who asked for XDP is told that there are some.
+#[test]
+fn a_vlan_that_comes_later() {
+    if !privileged("a_vlan_that_comes_later") {
+        return;
+    }
+    let fabric = fabric(2, Family::V4);
+    let _stubs = pass_stubs(&fabric);
+    let endpoint = open(&fabric, 2, 1, &|c| (c.backend, c.hook) = (Backend::Ebpf, Hook::Xdp));
+    assert!(!endpoint.mistakes_vlans());
+    let netns = fabric.host(1).netns();
+    if exists(netns, "upper link eth0 type vlan id 7") {
+        wait_until("the VLAN is noticed", || endpoint.mistakes_vlans());
+        command(netns, "ip link delete upper");
+        wait_until("its end is noticed", || !endpoint.mistakes_vlans());
+    }
+}
+
+#[test]
+fn bond() {
+    if !privileged("bond") {
+        return;
+    }
+    let fabric = fabric(N, Family::V4);
+    for host in fabric.hosts() {
+        let (netns, addr) = (host.netns(), host.addr());
+        if !exists(netns, "upper type bond mode active-backup miimon 10") {
+            return;
+        }
+        command(netns, "ip link set eth0 down");
+        command(netns, "ip addr flush dev eth0");
+        command(netns, "ip link set eth0 master upper");
+        command(netns, &format!("ip addr add {addr}/24 dev upper"));
+        command(netns, "ip link set upper up");
+    }
+    let members: Vec<SocketAddr> = fabric.hosts().iter().map(|host| (host.addr(), PORT).into()).collect();
+    takes_the_fast_path(&fabric, &members);
+}
+
+/// Hosts that announce an address of their own by BGP have it on a device that leads nowhere; its packets come by another one.
+fn works_beside_eth0(fabric: &Fabric, device: &str) {
+    for host in 0..N {
+        let netns = fabric.host(host).netns();
+        command(netns, &format!("ip link set {device} up"));
+        command(netns, &format!("ip addr add 10.88.0.{host}/32 dev {device}"));
+        for other in (0..N).filter(|other| *other != host) {
+            let via = fabric.host(other).addr();
+            command(netns, &format!("ip route add 10.88.0.{other}/32 via {via} src 10.88.0.{host}"));
+        }
+    }
+    let members: Vec<SocketAddr> = (0..N as u8).map(|host| ([10, 88, 0, host], PORT).into()).collect();
+    takes_the_fast_path(fabric, &members);
+}
+
+#[test]
+fn an_address_on_lo() {
+    if privileged("an_address_on_lo") {
+        works_beside_eth0(&fabric(N, Family::V4), "lo");
+    }
+}
+
+#[test]
+fn an_address_on_a_dummy() {
+    if !privileged("an_address_on_a_dummy") {
+        return;
+    }
+    let fabric = fabric(N, Family::V4);
+    if fabric.hosts().iter().all(|host| exists(host.netns(), "spare type dummy")) {
+        works_beside_eth0(&fabric, "spare");
+    }
+}
+
+/// A host that has just started asks for a second whether somebody else has its IPv6 address, and nobody can use it meanwhile.
+#[test]
+fn an_address_that_is_not_ready_yet() {
+    if !privileged("an_address_that_is_not_ready_yet") {
+        return;
+    }
+    let fabric = fabric(2, Family::V6);
+    let netns = fabric.host(0).netns();
+    netns.run(|| std::fs::write("/proc/sys/net/ipv6/conf/eth0/accept_dad", "1")).unwrap().unwrap();
+    command(netns, "ip addr add fd88::1/64 dev eth0");
+    let [own, peer] =
+        ["[fd88::1]:7000", "[fd88::2]:7000"].map(|address| address.parse::<SocketAddr>().unwrap());
+    let mut config = EndpointConfig::new(vec![own, peer], ReplicaId(0));
+    config.backend = Backend::Ebpf;
+    let open = || {
+        let refused = std::net::UdpSocket::bind(own).expect_err("it is tentative");
+        assert_eq!(refused.kind(), std::io::ErrorKind::AddrNotAvailable);
+        Endpoint::open(config)
+    };
+    assert_eq!(netns.run(open).unwrap().unwrap().local_addr(), own);
+}
+
+/// Hosts 0 and 1 encrypt what they say to each other. What host 0 says to host 2 is copied by the program.
+#[test]
+fn ipsec() {
+    if !privileged("ipsec") {
+        return;
+    }
+    let fabric = fabric(N, Family::V4);
+    let addrs = [0, 1].map(|host| fabric.host(host).addr());
+    for (host, [own, peer]) in [addrs, [addrs[1], addrs[0]]].into_iter().enumerate() {
+        let netns = fabric.host(host).netns();
+        for (spi, [from, to]) in [(1, addrs), (2, [addrs[1], addrs[0]])] {
+            let key = format!("0x{}", "0123456789abcdef".repeat(2) + "01234567");
+            let state = format!(
+                "xfrm state add src {from} dst {to} proto esp spi {spi} mode transport aead rfc4106(gcm(aes)) {key} 128"
+            );
+            let made = netns.command("ip").args(state.split(' ')).output().unwrap();
+            if !made.status.success() {
+                return println!("this kernel has no ESP: {}", String::from_utf8_lossy(&made.stderr).trim());
+            }
+        }
+        for (direction, [from, to]) in [("out", [own, peer]), ("in", [peer, own])] {
+            let policy = format!("ip xfrm policy add src {from} dst {to} dir {direction}");
+            command(netns, &format!("{policy} tmpl src {from} dst {to} proto esp mode transport"));
+        }
+    }
+    let mut endpoints = group(&fabric, N, |c| c.backend = Backend::Ebpf);
+    let wires = ["port1", "port2"].map(|port| Capture::new(fabric.switch(), port, Tap::Wire));
+    resolve(&mut endpoints[0], ReplicaSet::EMPTY.with(ReplicaId(2)));
+    commit(&mut endpoints, PAYLOAD);
+    let in_clear = wires.map(|wire| {
+        let frames = wire.frames();
+        assert!(!frames.is_empty());
+        frames.iter().any(|frame| frame.bytes.windows(PAYLOAD.len()).any(|bytes| bytes == PAYLOAD))
+    });
+    assert_eq!(in_clear, [false, true]);
+}

@@ -1,0 +1,143 @@
+//! Loss, delay, duplication and reordering by the kernel's own netem, and pacing by fq: not every kernel has them, so
+//! `scripts/kernels` runs this in its guests.
+
+use std::time::{Duration, Instant};
+
+use crate::common::foreign::command;
+use crate::common::group::{Entry, Seen, group, round};
+use crate::common::hosts::{DEADLINE, fabric};
+use crate::common::privileged;
+use electrode::abi::Verdict;
+use electrode::config::Backend;
+use electrode::fabric::Family;
+use electrode::types::{ReplicaId, ReplicaSet};
+use electrode::{Endpoint, Patience};
+
+const N: usize = 3;
+const OPS: u64 = 300;
+/// Ops in flight at most.
+const WINDOW: u64 = 32;
+/// Without a new quorum for so long the oldest op is sent again.
+const RESEND: Duration = Duration::from_millis(20);
+
+fn payload(op: u64) -> Vec<u8> {
+    format!("op {op}").into_bytes()
+}
+
+/// Sends the oldest op that is not committed again, to everybody.
+fn resend(leader: &mut Endpoint, op: u64) {
+    let again = round(N, op, op - 1, 1);
+    leader.resend(&again, ReplicaSet::all(N), &payload(op)).unwrap();
+    leader.flush().unwrap();
+}
+
+fn commit_all(endpoints: &mut [Endpoint], seen: &mut [Seen]) {
+    let (mut sent, mut done, mut since) = (0, 0, Instant::now());
+    while done < OPS {
+        assert!(since.elapsed() < DEADLINE, "{done} of {OPS} after {DEADLINE:?} without progress");
+        while sent < OPS.min(done + WINDOW) {
+            sent += 1;
+            // A majority with the leader's own vote.
+            endpoints[0].elec_broadcast(&round(N, sent, done, 1), &payload(sent)).unwrap();
+        }
+        endpoints[0].wait(RESEND, Patience::Eager).unwrap();
+        for (endpoint, seen) in endpoints.iter_mut().zip(seen.iter_mut()) {
+            seen.poll(endpoint);
+        }
+        let best = seen[0].quorums.iter().max().copied().unwrap_or(0);
+        if best > done {
+            (done, since) = (best, Instant::now());
+        } else {
+            resend(&mut endpoints[0], done + 1);
+        }
+    }
+}
+
+#[test]
+#[ignore = "needs sch_netem and sch_fq: scripts/kernels runs it"]
+fn netem_and_fq_lose_nothing() {
+    if !privileged("netem_and_fq_lose_nothing") {
+        return;
+    }
+    for family in [Family::V4, Family::V6] {
+        let fabric = fabric(N, family);
+        for i in 0..N {
+            let netem = "root netem loss 8% duplicate 3% delay 2ms 2ms";
+            command(fabric.switch(), &format!("tc qdisc replace dev {} {netem}", fabric.port_name(i)));
+            let host = fabric.host(i);
+            command(host.netns(), &format!("tc qdisc replace dev {} root fq", host.interface()));
+        }
+        let mut endpoints = group(&fabric, N, |c| c.backend = Backend::Ebpf);
+        let mut seen: Vec<_> = (0..N).map(|_| Seen::default()).collect();
+        commit_all(&mut endpoints, &mut seen);
+        // Each follower gets what it still misses.
+        let since = Instant::now();
+        while seen[1..].iter().any(|s| s.log.len() < OPS as usize) {
+            assert!(
+                since.elapsed() < DEADLINE,
+                "followers hold {:?}",
+                seen.iter().map(|s| s.log.len()).collect::<Vec<_>>()
+            );
+            let next = seen[1..].iter().map(|s| s.log.len() as u64 + 1).min().unwrap();
+            resend(&mut endpoints[0], next.min(OPS));
+            std::thread::sleep(Duration::from_millis(5));
+            for (endpoint, seen) in endpoints.iter_mut().zip(seen.iter_mut()) {
+                seen.poll(endpoint);
+            }
+        }
+        let expected: Vec<_> =
+            (1..=OPS).map(|op| Entry { first: op, last: op, payload: payload(op) }).collect();
+        for (follower, seen) in endpoints[1..].iter().zip(&seen[1..]) {
+            assert_eq!(seen.log, expected);
+            let stats = follower.stats().unwrap();
+            assert!(stats.kernel(Verdict::TxAck) > 0 && stats.kernel(Verdict::PassGap) > 0, "{stats:?}");
+        }
+    }
+}
+
+/// A slow machine only makes it take longer, so the least time is no matter of luck.
+#[test]
+#[ignore = "needs sch_fq: scripts/kernels runs it"]
+fn long_messages_leave_at_their_pace_where_there_is_fq() {
+    if !privileged("long_messages_leave_at_their_pace_where_there_is_fq") {
+        return;
+    }
+    for family in [Family::V4, Family::V6] {
+        let fabric = fabric(N, family);
+        let mut endpoints = group(&fabric, N, |c| c.backend = Backend::Ebpf);
+        let [giver, taker, _] = &mut endpoints[..] else { unreachable!() };
+        let host = fabric.host(0);
+        assert!(!host.netns().run(|| can_pace(giver)).unwrap());
+        command(host.netns(), &format!("tc qdisc replace dev {} root fq", host.interface()));
+        assert!(host.netns().run(|| can_pace(giver)).unwrap());
+
+        // 25 ms each.
+        giver.set_pace(std::num::NonZeroU64::new(40_000));
+        let (since, mut seen) = (Instant::now(), Seen::default());
+        for number in 0..41 {
+            giver.send_to_member(ReplicaId(1), &[number; 1000]).unwrap();
+            giver.flush().unwrap();
+            while seen.messages.len() <= usize::from(number) {
+                assert!(since.elapsed() < DEADLINE, "{number} is lost");
+                seen.poll(taker);
+            }
+        }
+        assert!(since.elapsed() >= Duration::from_secs(1), "{:?}", since.elapsed());
+        let said = host
+            .netns()
+            .command("tc")
+            .args(["-s", "qdisc", "show", "dev", host.interface()])
+            .output()
+            .unwrap();
+        let said = String::from_utf8_lossy(&said.stdout);
+        assert!(
+            said.lines().any(|line| line.contains("gc ") && !line.contains("throttled 0")),
+            "fq held nothing back: {said}"
+        );
+    }
+}
+
+/// Only what is borrowed alone goes to another thread.
+fn can_pace(endpoint: &mut Endpoint) -> bool {
+    endpoint.can_pace()
+}

@@ -1,0 +1,186 @@
+//! A store goes into a file and into another group.
+
+use std::path::Path;
+use std::process::{Command, Output, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use crate::common::{KillOnDrop, StopOnDrop, loopback, program, start, wait_for};
+use paxos_demo::cluster::Cluster;
+use paxos_demo::config::Durability;
+
+const KEYS: u32 = 2000;
+
+fn run(what: &str, cluster: &Cluster, more: &[&str], file: &Path) -> Output {
+    let mut command = Command::new(program());
+    command.arg(what).arg("--config").arg(cluster.config_path()).args(more).arg(file);
+    command.stdin(Stdio::null()).output().unwrap()
+}
+
+fn done(output: &Output) -> String {
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8_lossy(&output.stdout).into_owned()
+}
+
+fn refused(output: &Output) -> String {
+    assert_eq!(output.status.code(), Some(1), "{}", String::from_utf8_lossy(&output.stdout));
+    String::from_utf8_lossy(&output.stderr).into_owned()
+}
+
+#[test]
+fn a_store_moves_to_a_group_of_other_members() {
+    let temp = tempfile::tempdir().unwrap();
+    let file = temp.path().join("store.backup");
+    let mut old = start(loopback(3));
+    assert!(refused(&run("backup", &old, &[], &file)).contains("nothing was ever written"));
+    let mut client = old.client().unwrap();
+    for key in 0..KEYS {
+        client.put(&key.to_le_bytes(), &key.to_be_bytes()).unwrap();
+    }
+    let long = vec![7; 1 << 20];
+    client.put(b"long", &long).unwrap();
+
+    // While others write: what was there before is in it.
+    let stop = AtomicBool::new(false);
+    let made = std::thread::scope(|scope| {
+        scope.spawn(|| {
+            let mut client = old.client().unwrap();
+            while !stop.load(Ordering::Relaxed) {
+                client.put(b"meanwhile", b"v").unwrap();
+            }
+        });
+        let _stop = StopOnDrop(&stop);
+        run("backup", &old, &[], &file)
+    });
+    let made = done(&made);
+    assert!(made.contains("the store after op") && !made.contains("in place of"), "{made}");
+    assert!(done(&run("backup", &old, &[], &file)).contains("in place of the file that was there"));
+    assert!(refused(&run("backup", &old, &[], temp.path())).contains("name the file in it"));
+    assert!(refused(&run("backup", &old, &["--from", "7"], &file)).contains("names replicas 0 to 2"));
+    let none = refused(&run("restore", &old, &[], &old.config_path()));
+    assert!(none.contains("cannot be restored: not a snapshot. `paxos-demo backup`"), "{none}");
+    assert_eq!(std::fs::read_dir(temp.path()).unwrap().count(), 1, "nothing unfinished is left");
+
+    let mut spec = loopback(5);
+    spec.durability = Durability::Disk;
+    let new = start(spec);
+    assert!(done(&run("restore", &new, &[], &file)).contains("keys were written"));
+    let mut client = new.client().unwrap();
+    for key in 0..KEYS {
+        assert_eq!(client.get(&key.to_le_bytes()).unwrap().as_deref(), Some(&key.to_be_bytes()[..]), "{key}");
+    }
+    assert_eq!(client.get(b"long").unwrap().as_deref(), Some(&long[..]));
+    assert!(refused(&run("restore", &new, &[], &file)).contains("--merge"));
+    done(&run("restore", &new, &["--merge"], &file));
+
+    // Two of three are lost for good.
+    (0..2).for_each(|id| old.kill(id).unwrap());
+    let last = temp.path().join("last.backup");
+    assert!(refused(&run("backup", &old, &[], &last)).contains("--from N"));
+    assert!(refused(&run("backup", &old, &["--from", "1"], &last)).contains("replica 1 does not answer"));
+    assert!(!last.exists());
+    assert!(done(&run("backup", &old, &["--from", "2"], &last)).contains("from replica 2"));
+    done(&run("restore", &new, &["--merge"], &last));
+
+    let mut bytes = std::fs::read(&last).unwrap();
+    *bytes.last_mut().unwrap() ^= 1;
+    std::fs::write(&last, bytes).unwrap();
+    assert!(refused(&run("restore", &new, &["--merge"], &last)).contains("checksum does not match"));
+}
+
+/// Two of three disks are lost, and the third replica was started again: it cannot know which ops count, and all are on its disk.
+#[test]
+fn what_one_disk_holds_is_rescued() {
+    let temp = tempfile::tempdir().unwrap();
+    let [data, file] = ["data", "rescued.backup"].map(|name| temp.path().join(name));
+    let mut spec = loopback(3);
+    spec.durability = Durability::Disk;
+    spec.data_dir = Some(data.clone());
+    let mut old = start(spec);
+    let mut client = old.client().unwrap();
+    for key in 0..KEYS {
+        client.put(&key.to_le_bytes(), &key.to_be_bytes()).unwrap();
+    }
+    (0..3).for_each(|id| old.kill(id).unwrap());
+    old.restart(2).unwrap();
+    let last = ["--from", "2"];
+    wait_for("it to answer", || {
+        let said = refused(&run("backup", &old, &last, &file));
+        said.contains("--data-dir DIR").then_some(())
+    });
+    let nowhere = data.join("replica-3");
+    let from_nowhere = ["--from", "2", "--data-dir", nowhere.to_str().unwrap()];
+    assert!(refused(&run("backup", &old, &from_nowhere, &file)).contains("is no data directory"));
+    assert!(!nowhere.exists());
+    let dir = data.join("replica-2");
+    let from_disk = ["--from", "2", "--data-dir", dir.to_str().unwrap()];
+    assert!(refused(&run("backup", &old, &from_disk, &file)).contains("in use by another process"));
+    old.kill(2).unwrap();
+    assert!(done(&run("backup", &old, &from_disk, &file)).contains("from replica 2"));
+
+    // Of a log that is damaged half-way, the first half.
+    let damaged = temp.path().join("damaged");
+    std::fs::create_dir(&damaged).unwrap();
+    for entry in
+        std::fs::read_dir(&dir).unwrap().map(Result::unwrap).filter(|e| e.file_type().unwrap().is_file())
+    {
+        let mut bytes = std::fs::read(entry.path()).unwrap();
+        if entry.file_name().to_string_lossy().starts_with("wal-") {
+            let half = bytes.len() / 2;
+            bytes[half..half + 64].fill(0xff);
+        }
+        std::fs::write(damaged.join(entry.file_name()), bytes).unwrap();
+    }
+    let half = temp.path().join("half.backup");
+    let output = run("backup", &old, &["--from", "2", "--data-dir", damaged.to_str().unwrap()], &half);
+    assert!(done(&output).contains("from replica 2"));
+    assert!(String::from_utf8_lossy(&output.stderr).contains("nothing of what came later"));
+    let [all, half] = [&file, &half].map(|file| std::fs::metadata(file).unwrap().len());
+    assert!(half > all / 4 && half < all, "{half} of {all} bytes");
+
+    let new = start(loopback(3));
+    done(&run("restore", &new, &[], &file));
+    let mut client = new.client().unwrap();
+    for key in 0..KEYS {
+        assert_eq!(client.get(&key.to_le_bytes()).unwrap().as_deref(), Some(&key.to_be_bytes()[..]), "{key}");
+    }
+}
+
+#[test]
+fn a_survivor_is_adopted_by_a_new_group() {
+    let temp = tempfile::tempdir().unwrap();
+    let [into, file] = ["new.toml", "last.backup"].map(|name| temp.path().join(name));
+    let mut old = start(loopback(3));
+    old.client().unwrap().put(b"key", b"value").unwrap();
+    wait_for("replica 2 to apply it", || {
+        old.statuses(crate::common::PATIENCE).unwrap().remove(2).filter(|status| status.replica.keys == 1)
+    });
+    let (flags, own) = (["--from", "2", "--into", into.to_str().unwrap()], old.config_path());
+    assert!(refused(&run("adopt", &old, &flags, &file)).contains("the group serves"));
+    (0..2).for_each(|id| old.kill(id).unwrap());
+    assert!(
+        refused(&run("adopt", &old, &["--from", "2", "--into", own.to_str().unwrap()], &file))
+            .contains("same `group`")
+    );
+
+    let spawn = |command: &mut Command| {
+        KillOnDrop(command.current_dir(&temp).stdin(Stdio::null()).stdout(Stdio::null()).spawn().unwrap())
+    };
+    let mut adopts =
+        spawn(Command::new(program()).args(["adopt", "--config"]).arg(own).args(flags).arg(&file));
+    wait_for("the survivor's state", || file.exists().then_some(()));
+    assert!(refused(&run("adopt", &old, &flags, &file)).contains("is there already"));
+    old.kill(2).unwrap();
+    let _new = [0, 1, 2].map(|id| {
+        let line = format!("replica --config new.toml --id {id} --data-dir {id} --bootstrap --backend udp");
+        spawn(Command::new(program()).args(line.split(' ')))
+    });
+    assert!(wait_for("its end", || adopts.0.try_wait().unwrap()).success());
+    assert_eq!(
+        done(&crate::common::run(&["client", "--config", into.to_str().unwrap(), "get", "key"])).trim(),
+        "value"
+    );
+    assert!(
+        old.statuses(std::time::Duration::from_millis(200)).unwrap().iter().all(Option::is_none),
+        "old clients are not heard"
+    );
+}

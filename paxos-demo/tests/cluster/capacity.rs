@@ -1,0 +1,117 @@
+//! Clients that store more than a member can hold are told so; nobody dies of it.
+
+use std::net::UdpSocket;
+use std::time::Instant;
+
+use crate::common::{PATIENCE, Redis, free_ports, loopback, request, start, wait_for};
+use paxos_demo::client::open_socket;
+use paxos_demo::cluster::Cluster;
+use paxos_demo::message::{Packet, ReplyStatus};
+use paxos_demo::session::{Group, Session};
+use paxos_demo::state_machine::Command;
+use paxos_demo::status::Status;
+use paxos_demo::stop::Stop;
+
+const MAX: u64 = 8 << 20;
+const FULL: &str = "-OOM command not allowed when used memory > 'maxmemory'.";
+
+/// What all replicas say of themselves, once they have applied the same.
+fn settled(cluster: &mut Cluster) -> Vec<Status> {
+    wait_for("replicas that have applied the same", || {
+        cluster.check_alive().unwrap();
+        let statuses = cluster.statuses(PATIENCE).unwrap();
+        let statuses: Vec<Status> = statuses.into_iter().flatten().map(|status| status.replica).collect();
+        let alike = statuses.iter().all(|status| status.applied == statuses[0].applied);
+        (statuses.len() == 3 && alike).then_some(statuses)
+    })
+}
+
+/// Sends a datagram to a member until it is answered.
+fn ask(socket: &UdpSocket, group: &Group, member: usize, datagram: &[u8]) -> ReplyStatus {
+    socket.set_read_timeout(Some(group.retry())).unwrap();
+    let mut buffer = [0; 2048];
+    wait_for("an answer", || {
+        socket.send_to(datagram, group.members()[member]).unwrap();
+        let length = socket.recv(&mut buffer).ok()?;
+        match group.parse(&buffer[..length]) {
+            Some(Packet::Reply(reply)) => Some(reply.status),
+            _ => None,
+        }
+    })
+}
+
+#[test]
+fn a_full_group_refuses_what_grows_and_goes_on() {
+    let mut spec = loopback(3);
+    spec.resp_port = Some(free_ports(3));
+    let mut cluster = start(spec);
+
+    // One follower holds less than the others. It tells the leader, as soon as something is written.
+    let path = cluster.config_path();
+    let shared = std::fs::read_to_string(&path).unwrap();
+    std::fs::write(&path, format!("state_bytes_max = {MAX}\n{shared}")).unwrap();
+    cluster.kill(2).unwrap();
+    cluster.restart(2).unwrap();
+    cluster.await_ready(PATIENCE, &Stop::default()).unwrap();
+    let mut redis = Redis::connect(cluster.resp_address(1).unwrap());
+    let leader = wait_for("the leader to hear of it", || {
+        assert_eq!(redis.call(&["SET", "probe", "x"]), "+OK");
+        let statuses = cluster.statuses(PATIENCE).unwrap();
+        statuses.iter().flatten().position(|status| {
+            let Status { id, leader, state_bytes_max, .. } = status.replica;
+            id == leader && state_bytes_max == Some(MAX)
+        })
+    });
+
+    // A write by hand, to be sent again later.
+    let (group, mut session) = (cluster.group(), Session::new(leader));
+    let socket = open_socket(&group).unwrap();
+    let mut command = Vec::new();
+    Command::IncrBy { key: b"counter", delta: 1 }.encode(&mut command).unwrap();
+    session.begin(&group, &command, Instant::now());
+    let early = session.packets().next().unwrap().to_vec();
+    assert_eq!(ask(&socket, &group, leader, &early), ReplyStatus::Ok);
+
+    // Long values, and then short ones until not even those find room.
+    let fill = |redis: &mut Redis, name: &str, bytes: usize| {
+        let value = "v".repeat(bytes);
+        let full = (0..2 * MAX as usize / bytes).find(|key| {
+            match &redis.call(&["SET", &format!("{name}{key}"), &value])[..] {
+                "+OK" => false,
+                refusal => {
+                    assert_eq!(refusal, FULL);
+                    true
+                }
+            }
+        });
+        full.expect("it is never full")
+    };
+    let long = fill(&mut redis, "long", 200_000);
+    assert!((30..=41).contains(&long), "{long}");
+    fill(&mut redis, "short", 300);
+    let full = settled(&mut cluster);
+    assert!(full.iter().all(|status| status.digest == full[0].digest), "{full:?}");
+    assert!(
+        full[leader].refused_writes >= 2 && full[leader].state_bytes > MAX / 10 * 9,
+        "{:?}",
+        full[leader]
+    );
+
+    // What was applied is told again, and not done again.
+    assert_eq!(ask(&socket, &group, leader, &early), ReplyStatus::Ok);
+    assert_eq!(redis.call(&["GET", "counter"]), "1");
+    let error = cluster.client().unwrap().put(b"another", &[0; 2000]).unwrap_err().to_string();
+    assert!(error.contains("raise state_bytes_max"), "{error}");
+    let info = redis.call(&["INFO"]);
+    assert!(info.contains("used_memory:8") && info.contains("maxmemory:"), "{info}");
+
+    // What deletes is let in, also among others that were sent ahead with it.
+    let value = [b'v'; 300];
+    let ahead = [&[&b"SET"[..], b"early", &value][..], &[b"DEL", b"long0"], &[b"SET", b"late", &value]];
+    redis.send(&ahead.map(request).concat());
+    assert_eq!(ahead.map(|_| redis.reply()), [FULL, ":1", "+OK"]);
+    assert_eq!(redis.call(&["DEL", "long1"]), ":1");
+    assert_eq!(redis.call(&["SET", "long0", &"w".repeat(200_000)]), "+OK");
+    let after = settled(&mut cluster);
+    assert!(after.iter().all(|status| status.digest == after[0].digest), "{after:?}");
+}

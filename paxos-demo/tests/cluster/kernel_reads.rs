@@ -1,0 +1,256 @@
+//! Reads that the leader's kernel answers, and writes that a follower's sends on.
+#![cfg(feature = "ebpf")]
+
+use crate::common::{
+    PATIENCE, patient, pause, privileged, program, signal, start, wait_for, without_retries,
+};
+use electrode_replica::RawClient;
+use electrode_replica::node::process::NodeStatus;
+use electrode_replica::wire::message::{ClientRequest, READ, ReplyStatus};
+use paxos_demo::cli::BackendChoice;
+use paxos_demo::client::Client;
+use paxos_demo::cluster::{Cluster, Spec};
+use paxos_demo::state_machine::{Command, Expiry, Outcome, SetOptions};
+use paxos_demo::status::RoleName;
+use std::sync::{Arc, Barrier};
+use std::task::{Context, Wake, Waker};
+use std::time::{Duration, Instant};
+
+/// Three replicas over eBPF.
+fn over_ebpf(kernel_reads: bool) -> Cluster {
+    let mut spec = Spec::new(3).unwrap();
+    (spec.program, spec.backend, spec.kernel_reads) = (program(), BackendChoice::Ebpf, kernel_reads);
+    start(without_retries(spec))
+}
+
+/// Who leads, and how many questions its kernel has answered.
+fn leader(cluster: &Cluster) -> (usize, u64) {
+    wait_for("a leader", || {
+        let statuses = cluster.statuses(PATIENCE).unwrap();
+        let leads = |status: &Option<NodeStatus>| {
+            status.as_ref().is_some_and(|status| status.replica.role == RoleName::Leader)
+        };
+        let id = statuses.iter().position(leads)?;
+        Some((id, answers(&statuses[id])))
+    })
+}
+
+fn answers(status: &Option<NodeStatus>) -> u64 {
+    status.as_ref().and_then(|status| status.node.verdicts.get("tx_answer").copied()).unwrap_or(0)
+}
+
+/// Earlier kernels leave it to the process.
+fn can_answer() -> bool {
+    electrode::probe::kernel_version().is_some_and(|version| version >= (6, 6))
+}
+
+#[test]
+fn a_leaders_kernel_answers_again_unless_that_is_switched_off() {
+    if !privileged("a_leaders_kernel_answers_again_unless_that_is_switched_off") {
+        return;
+    }
+    for kernel_reads in [true, false] {
+        let cluster = over_ebpf(kernel_reads);
+        let mut client = cluster.client().unwrap();
+        for round in 0..50_u8 {
+            client.put(b"k", &[round]).unwrap();
+            for _ in 0..20 {
+                assert_eq!(client.get(b"k").unwrap(), Some(vec![round]));
+            }
+        }
+        assert_eq!(leader(&cluster).1 > 0, kernel_reads && can_answer());
+        // No datagram holds it any more.
+        let value = vec![7; 100_000];
+        client.put(b"k", &value).unwrap();
+        assert_eq!(client.get(b"k").unwrap(), Some(value));
+    }
+}
+
+#[test]
+fn a_kernel_that_had_no_use_for_answers_gets_them_again() {
+    if !privileged("a_kernel_that_had_no_use_for_answers_gets_them_again") || !can_answer() {
+        return;
+    }
+    let cluster = over_ebpf(true);
+    let mut client = cluster.client().unwrap();
+    let cache_hits = |client: &mut Client, reads: u32| {
+        let before = leader(&cluster).1;
+        (0..reads).for_each(|_| assert_eq!(client.get(b"k").unwrap().unwrap(), b"same"));
+        leader(&cluster).1 - before
+    };
+    // Cache fills pause for 1 s after 256 invalidations and 50 ms without a hit. This loop causes 255.
+    let fill_pause = Duration::from_secs(1);
+    for value in 0..=u8::MAX {
+        client.put(b"k", &[value]).unwrap();
+        assert_eq!(client.get(b"k").unwrap().unwrap(), [value]);
+    }
+    std::thread::sleep(Duration::from_millis(60));
+    let before_pause = Instant::now();
+    client.put(b"k", b"same").unwrap();
+    let hits = cache_hits(&mut client, 20);
+    assert!(hits == 0 || before_pause.elapsed() >= fill_pause, "{hits} hits while fills are paused");
+    std::thread::sleep(fill_pause);
+    assert!(cache_hits(&mut client, 1000) > 500);
+    client.put(b"k", b"last").unwrap();
+    assert_eq!(client.get(b"k").unwrap().unwrap(), b"last");
+}
+
+/// However long nobody else can lead, and although no op brings the time.
+#[test]
+fn what_has_expired_is_not_told_again() {
+    if !privileged("what_has_expired_is_not_told_again") {
+        return;
+    }
+    let mut spec = Spec::new(3).unwrap();
+    (spec.program, spec.backend) = (program(), BackendChoice::Ebpf);
+    spec.timeouts.leader_timeout_ms = 120_000;
+    let cluster = start(spec);
+    let mut client = cluster.client().unwrap();
+    let options = SetOptions { expiry: Expiry::In(500), ..SetOptions::default() };
+    let mut set = Vec::new();
+    Command::SetWith { key: b"k", value: b"v", options }.encode(&mut set).unwrap();
+    client.request(&set).unwrap();
+    let since = Instant::now();
+    while client.get(b"k").unwrap().is_some() {
+        assert!(since.elapsed() < Duration::from_secs(10), "it is told for as long as the lease lasts");
+    }
+}
+
+/// For as long as nobody else can lead; then not even those who know no other leader get an old value.
+#[test]
+fn reads_go_on_while_the_leaders_process_hangs() {
+    if !privileged("reads_go_on_while_the_leaders_process_hangs") || !can_answer() {
+        return;
+    }
+    let mut spec = patient(Spec::new(3).unwrap());
+    (spec.program, spec.backend) = (program(), BackendChoice::Ebpf);
+    spec.timeouts.leader_timeout_ms = 1000;
+    let cluster = start(spec);
+    let (socket, group) = (cluster.client_socket().unwrap(), cluster.group());
+    let mut reader = Client::over(socket.try_clone().unwrap(), group.clone());
+    reader.put(b"k", b"old").unwrap();
+    let (mut get, mut datagram, mut buffer) = (Vec::new(), Vec::new(), [0; 2048]);
+    Command::Get { key: b"k" }.encode(&mut get).unwrap();
+
+    // The first read starts the first lease, which lasts longer than 250 ms.
+    let leased_until = Instant::now() + Duration::from_millis(250);
+    (0..3).for_each(|_| assert_eq!(reader.get(b"k").unwrap().unwrap(), b"old"));
+    let (id, _) = leader(&cluster);
+    pause(cluster.pid(id).unwrap());
+    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    for client in 1..=20 {
+        group.encode_request(
+            &ClientRequest { client, request: READ | 1, attempt: 1, command: &get },
+            &mut datagram,
+        );
+        socket.send_to(&datagram, group.members()[id]).unwrap();
+        // The program runs during the send. It must serve every read that arrives under the lease.
+        if Instant::now() >= leased_until {
+            break;
+        }
+        loop {
+            let length = socket.recv(&mut buffer).expect("the kernel did not serve the read");
+            if let Some(reply) = group.parse_reply(&buffer[..length]).filter(|reply| reply.client == client) {
+                assert_eq!(Outcome::parse(reply.result), Ok(Outcome::Value(b"old")));
+                break;
+            }
+        }
+    }
+
+    cluster.client().unwrap().put(b"k", b"new").unwrap();
+    assert_eq!(reader.get(b"k").unwrap().unwrap(), b"new");
+    signal(cluster.pid(id).unwrap(), libc::SIGCONT);
+}
+
+/// Blocks the thread that wakes it, between two rendezvous with the test.
+struct BlockingWaker(Barrier);
+
+impl Wake for BlockingWaker {
+    fn wake(self: Arc<Self>) {
+        self.0.wait();
+        self.0.wait();
+    }
+}
+
+/// Blocks the client's I/O thread during `submit`, so that it finds all those requests queued at once.
+fn submit_together<T>(client: &RawClient, leader_pid: u32, submit: impl FnOnce() -> T) -> T {
+    let blocker = Arc::new(BlockingWaker(Barrier::new(2)));
+    let mut set = Vec::new();
+    Command::Set { key: b"unrelated", value: b"" }.encode(&mut set).unwrap();
+    let mut write = Box::pin(client.write(set));
+    // The write must not complete before its waker is registered.
+    pause(leader_pid);
+    assert!(write.as_mut().poll(&mut Context::from_waker(&Arc::clone(&blocker).into())).is_pending());
+    signal(leader_pid, libc::SIGCONT);
+    blocker.0.wait();
+    let submitted = submit();
+    blocker.0.wait();
+    pollster::block_on(write).unwrap();
+    submitted
+}
+
+/// Each caller gets the newest value of its own key, whether the kernel has all of a row or not.
+#[test]
+fn reads_that_are_ready_together_share_a_packet() {
+    if !privileged("reads_that_are_ready_together_share_a_packet") || !can_answer() {
+        return;
+    }
+    let cluster = over_ebpf(true);
+    let outside = cluster.fabric().unwrap().host(3).netns();
+    let reader = outside.run(|| RawClient::connect(&cluster.config().clone().into())).unwrap().unwrap();
+    let (mut writer, mut values) = (cluster.client().unwrap(), Vec::new());
+    for key in 0..40 {
+        values.push(vec![key; key.into()]);
+        writer.put(&[key], &values[usize::from(key)]).unwrap();
+    }
+    let leader_pid = cluster.pid(leader(&cluster).0).unwrap();
+    let read = |key: u8| {
+        let mut get = Vec::new();
+        Command::Get { key: &[key] }.encode(&mut get).unwrap();
+        Box::pin(reader.read(get))
+    };
+    for round in 1..=100_u32 {
+        let changed = (round % 40) as u8;
+        values[usize::from(changed)] = round.to_le_bytes().repeat(round as usize % 30);
+        writer.put(&[changed], &values[usize::from(changed)]).unwrap();
+        let mut calls: Vec<_> = (0..40).map(read).collect();
+        let mut context = Context::from_waker(Waker::noop());
+        let submit = || calls.iter_mut().all(|call| call.as_mut().poll(&mut context).is_pending());
+        assert!(submit_together(&reader, leader_pid, submit));
+        for (call, value) in calls.into_iter().zip(&values) {
+            assert_eq!(Outcome::parse(&pollster::block_on(call).unwrap()), Ok(Outcome::Value(value)));
+        }
+    }
+    let statuses = cluster.statuses(PATIENCE).unwrap();
+    let by_process: u64 = statuses.iter().flatten().map(|status| status.replica.counters.reads).sum();
+    let packets: u64 = statuses.iter().map(answers).sum();
+    assert!(
+        by_process + packets < 3000,
+        "of 4000 reads, {by_process} by the process and the rest in {packets} packets"
+    );
+}
+
+#[test]
+fn a_followers_kernel_tells_writers_who_leads() {
+    if !privileged("a_followers_kernel_tells_writers_who_leads") || !can_answer() {
+        return;
+    }
+    let cluster = over_ebpf(true);
+    let (socket, group) = (cluster.client_socket().unwrap(), cluster.group());
+    socket.set_read_timeout(Some(PATIENCE)).unwrap();
+    let (mut set, mut datagram, mut buffer) = (Vec::new(), Vec::new(), [0; 2048]);
+    Command::Set { key: b"k", value: b"v" }.encode(&mut set).unwrap();
+    let (leader, _) = leader(&cluster);
+    let follower = (leader + 1) % 3;
+    for client in 1..=1000 {
+        group.encode_request(&ClientRequest { client, request: 1, attempt: 1, command: &set }, &mut datagram);
+        socket.send_to(&datagram, group.members()[follower]).unwrap();
+        let length = socket.recv(&mut buffer).unwrap();
+        let reply = group.parse_reply(&buffer[..length]).unwrap();
+        let told = (reply.status, reply.leader.index(), reply.client, reply.request, reply.attempt);
+        assert_eq!(told, (ReplyStatus::NotLeader, leader, client, 1, 1));
+    }
+    // The process redirects one writer per 100 ms, and the kernel the others.
+    assert!(answers(&cluster.statuses(PATIENCE).unwrap()[follower]) > 400);
+    assert_eq!(cluster.client().unwrap().get(b"k").unwrap(), None);
+}

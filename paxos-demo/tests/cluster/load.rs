@@ -1,0 +1,145 @@
+//! `load` on groups that run already, as processes of their own.
+
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use crate::common::{loopback, patient, pause, program, run, signal, start, stderr, stdout, wait_for};
+use paxos_demo::cluster::Cluster;
+use paxos_demo::load::report::LoadReport;
+use paxos_demo::report::Report;
+use paxos_demo::workload::{self, Control, Load, Phase};
+
+/// `load` of this group, with these words and files.
+fn load(cluster: &Cluster, words: &str) -> Command {
+    let mut command = Command::new(program());
+    command.arg("load").arg("--config").arg(cluster.config_path()).args(words.split_whitespace());
+    command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    command
+}
+
+fn read(path: &Path) -> LoadReport {
+    LoadReport::from_json(&std::fs::read_to_string(path).unwrap()).unwrap()
+}
+
+/// Keys of the store, as every replica has them.
+fn keys(cluster: &Cluster) -> Vec<u64> {
+    let statuses = cluster.statuses(crate::common::PATIENCE).unwrap();
+    statuses.into_iter().map(|status| status.unwrap().replica.keys).collect()
+}
+
+#[test]
+fn generators_that_begin_together_are_one_and_leave_nothing() {
+    let mut spec = patient(loopback(3));
+    spec.authenticated = true;
+    let cluster = start(spec);
+    let mut client = cluster.client().unwrap();
+    client.put(b"greeting", b"hello").unwrap();
+
+    let temp = tempfile::tempdir().unwrap();
+    let file = |name: &str| temp.path().join(name);
+    let at = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs() + 3;
+    let generators = ["a.json", "b.json"].map(|name| {
+        let words = format!("--clients 2 --seconds 2 --reads 50 --start-at {at} --json");
+        load(&cluster, &words).arg(file(name)).spawn().unwrap()
+    });
+    for generator in generators {
+        let output = generator.wait_with_output().unwrap();
+        assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
+        assert!(stdout(&output).contains("3 replicas over udp"), "{}", stdout(&output));
+    }
+    assert_eq!(client.get(b"greeting").unwrap(), Some(b"hello".to_vec()));
+    // A follower may not have applied the last removal yet.
+    wait_for("the keys to go", || (keys(&cluster) == [1; 3]).then_some(()));
+
+    // No generator may begin early. The scheduler decides how late each one is, so align the windows before the join.
+    for path in ["a.json", "b.json"].map(file) {
+        let mut part = read(&path);
+        assert!(part.windows[0].began_ms >= at * 1000);
+        (part.windows[0].began_ms, part.report.runs[0].seconds) = (at * 1000, 2.0);
+        std::fs::write(path, part.to_json()).unwrap();
+    }
+    let joined = file("all.json");
+    let names = ["a.json", "b.json", "all.json"].map(|name| file(name).to_str().unwrap().to_owned());
+    let output = run(&["load", "--join", &names[0], &names[1], "--json", &names[2]]);
+    assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
+    let (parts, all) = ([read(&file("a.json")), read(&file("b.json"))], read(&joined));
+    let run_of = |part: &LoadReport| part.report.runs[0].clone();
+    assert!(parts.iter().all(|part| run_of(part).requests > 0 && run_of(part).errors == 0));
+    assert_eq!(run_of(&all).requests, parts.iter().map(|part| run_of(part).requests).sum::<u64>());
+    assert_eq!((run_of(&all).setting.clients, run_of(&all).setting.authentication), (4, true));
+    let count = |part: &LoadReport| part.windows[0].latency_ns.iter().map(|(_, count)| count).sum::<u64>();
+    assert_eq!(count(&all), parts.iter().map(count).sum::<u64>());
+
+    // It was written beside its parts: `*.json` names it as well.
+    let output = run(&["load", "--join", &names[0], &names[2]]);
+    assert_eq!(output.status.code(), Some(1));
+    assert!(stderr(&output).contains("in another of these reports"), "{}", stderr(&output));
+}
+
+/// Whoever waits for the group has arrived all the same: a stop of 0.8 s is what hundreds of requests notice, not one for each client.
+#[test]
+fn a_group_that_stands_still_is_seen_in_an_open_loop() {
+    let cluster = start(patient(loopback(3)));
+    let (socket, group) = (cluster.client_socket().unwrap(), cluster.group());
+    let (control, load) = (Arc::new(Control::default()), Load { rate: Some(500.0), ..Load::closed(4, 64) });
+    control.enter(Phase::Measure);
+    let shared = Arc::clone(&control);
+    let generator = std::thread::spawn(move || workload::run(socket, &group, load, &shared).unwrap());
+    let await_responses = |more: u64| {
+        let enough = control.answered() + more;
+        wait_for("responses", || (control.answered() >= enough).then_some(()));
+    };
+    let replicas = || (0..3).map(|id| cluster.pid(id).unwrap());
+    await_responses(10);
+    replicas().for_each(pause);
+    // The 200 requests that arrive in the first half of the outage wait 400 ms or longer.
+    std::thread::sleep(Duration::from_millis(800));
+    replicas().for_each(|pid| signal(pid, libc::SIGCONT));
+    await_responses(400);
+    control.enter(Phase::Drain);
+    let slow = generator.join().unwrap().latency.count_between(400_000_000, u64::MAX);
+    assert!(slow >= 199, "{slow}");
+}
+
+#[test]
+fn several_settings_are_a_picture() {
+    let cluster = start(loopback(1));
+    let temp = tempfile::tempdir().unwrap();
+    let json = temp.path().join("report.json");
+    let output = load(&cluster, "--clients 1,2 --seconds 0.1 --json").arg(&json).output().unwrap();
+    let report = Report::from_json(&std::fs::read_to_string(&json).unwrap()).unwrap();
+    let has_empty_window = report.runs.iter().any(|run| run.requests == 0);
+    assert_eq!(output.status.code(), Some(has_empty_window.into()), "{}", stderr(&output));
+    assert_eq!(report.runs.iter().map(|run| run.setting.clients).collect::<Vec<_>>(), [1, 2]);
+    let output = run(&["plot", "--out", temp.path().to_str().unwrap(), json.to_str().unwrap()]);
+    assert!(stdout(&output).contains("latency-throughput-1.svg"), "{}", stderr(&output));
+}
+
+#[test]
+fn what_cannot_be_is_said_and_what_to_try() {
+    let mut cluster = start(loopback(1));
+    let said = |cluster: &Cluster, words: &str, code: i32| {
+        let output = load(cluster, words).output().unwrap();
+        assert_eq!(output.status.code(), Some(code), "{words}: {}", stderr(&output));
+        stderr(&output)
+    };
+    let json = cluster.config_path().with_file_name("overload.json");
+    let text = said(&cluster, &format!("--rate 10000000 --seconds 0.1 --json {}", json.display()), 1);
+    match read(&json).report.runs[0].requests {
+        0 => assert!(text.contains("nothing was answered in a whole window"), "{text}"),
+        _ => assert!(text.contains("ask for less with --rate") && text.contains("--clients"), "{text}"),
+    }
+    let text = said(&cluster, "--payload-bytes 64,5000 --seconds 0.1", 1);
+    assert!(text.contains("--payload-bytes") && text.contains("shorter"), "{text}");
+    assert!(said(&cluster, "--start-at 5", 2).contains("seconds since 1970"));
+    let missing = said(&cluster, "--join no.json", 1);
+    assert!(missing.contains("cannot read no.json"), "{missing}");
+    let toml = cluster.config_path();
+    let text = said(&cluster, &format!("--join {}", toml.display()), 1);
+    assert!(text.contains("cluster.toml: no report"), "{text}");
+    cluster.kill(0).unwrap();
+    let text = said(&cluster, "", 1);
+    assert!(text.contains("no replica of") && text.contains("Does the group run"), "{text}");
+}

@@ -1,0 +1,34 @@
+//! Tests of the `paxos-demo` program and of clusters of real replica processes.
+
+#[path = "../common/mod.rs"]
+mod common;
+
+mod authentication;
+mod backup;
+mod capacity;
+mod care;
+mod failover;
+mod faults;
+mod follower_reads;
+mod groups;
+mod kernel_reads;
+mod load;
+mod measuring;
+mod monitoring;
+mod moves;
+mod networks;
+mod observers;
+mod operating;
+mod ordinary_user;
+mod places;
+mod program;
+mod reading;
+mod reload;
+mod rolling_restart;
+mod smoke;
+mod soak;
+mod stop;
+mod storage;
+mod under_load;
+mod underlays;
+mod voters;

@@ -1,0 +1,192 @@
+//! The commands that measure: `bench`, `plot` and `demo`.
+
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use crate::common::{alive, children, privileged, program, run, signal, stderr, stdout, wait_for};
+use electrode_testkit::by_tier;
+use paxos_demo::config::Durability;
+use paxos_demo::report::{Report, Run, Summary};
+
+#[test]
+fn bench_writes_its_report_and_pictures() {
+    if !privileged("bench_writes_its_report_and_pictures") {
+        return;
+    }
+    let temp = tempfile::tempdir().unwrap();
+    let (json, plots) = (temp.path().join("report.json"), temp.path().join("plots"));
+    let backends = if cfg!(feature = "ebpf") { "udp,ebpf,udp-sendto" } else { "udp,udp-sendto" };
+    let repeats: usize = by_tier(1, 2);
+    let output = run(&[
+        "bench",
+        "--replicas",
+        "3",
+        "--clients",
+        "2,4",
+        "--seconds",
+        "0.3",
+        "--repeat",
+        &repeats.to_string(),
+        "--backends",
+        backends,
+        "--json",
+        json.to_str().unwrap(),
+        "--plot",
+        plots.to_str().unwrap(),
+    ]);
+    assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
+    let report: Report = serde_json::from_str(&std::fs::read_to_string(&json).unwrap()).unwrap();
+    let count = backends.split(',').count();
+    assert_eq!(report.runs.len(), count * 2 * repeats);
+    assert_eq!(report.summary.len(), (count - 1) * 2);
+    assert!(report.summary.iter().all(|summary| summary.pairs == repeats && summary.throughput_ratio > 0.0));
+    for run in &report.runs {
+        assert!(run.requests > 0 && run.errors == 0, "{run:?}");
+        assert!(run.latency_us.p50 > 0.0 && run.cpu_us_per_request > 0.0, "{run:?}");
+        assert!(run.leader_syscalls_per_request > 0.0, "{run:?}");
+        assert_eq!(run.backend == "ebpf", !run.hook.is_empty(), "{run:?}");
+    }
+    // What was varied is the number of clients.
+    let pictures: Vec<_> =
+        std::fs::read_dir(plots).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+    assert_eq!(pictures, ["latency-throughput-3.svg"]);
+    assert!(stderr(&output).contains("[1/"), "progress is visible");
+}
+
+#[test]
+fn bench_shows_what_keys_cost() {
+    if !privileged("bench_shows_what_keys_cost") {
+        return;
+    }
+    let temp = tempfile::tempdir().unwrap();
+    let json = temp.path().join("report.json");
+    let backends = if cfg!(feature = "ebpf") { "udp,ebpf" } else { "udp" };
+    let line = format!("bench --replicas 3 --clients 4 --seconds 0.3 --repeat 1 --backends {backends}");
+    let mut arguments: Vec<&str> = line.split(' ').collect();
+    arguments.extend(["--authentication", "off,on", "--json", json.to_str().unwrap()]);
+    let output = run(&arguments);
+    assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
+    let report: Report = serde_json::from_str(&std::fs::read_to_string(&json).unwrap()).unwrap();
+    for backend in backends.split(',') {
+        let runs = report.runs.iter().filter(|run| run.backend == backend);
+        assert_eq!(runs.map(|run| run.setting.authentication).collect::<Vec<_>>(), [false, true]);
+        let to_itself = |s: &&Summary| s.backend == backend && s.vs == backend;
+        let summary = report.summary.iter().find(to_itself).expect("compared with itself");
+        assert!(summary.setting.authentication && !summary.vs_authentication && summary.pairs == 1);
+    }
+    assert!(stdout(&output).contains("x without keys"), "{}", stdout(&output));
+}
+
+#[test]
+fn bench_shows_what_a_disk_costs_and_where_the_leader_is() {
+    if !privileged("bench_shows_what_a_disk_costs_and_where_the_leader_is") {
+        return;
+    }
+    let temp = tempfile::tempdir().unwrap();
+    let json = temp.path().join("report.json");
+    let line = "bench --replicas 3 --clients 4 --seconds 0.3 --repeat 1 --backends udp --log-slots 1024";
+    let mut arguments: Vec<&str> = line.split(' ').collect();
+    arguments.extend(["--durability", "memory,disk", "--json", json.to_str().unwrap()]);
+    let output = run(&arguments);
+    assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
+    let report: Report = serde_json::from_str(&std::fs::read_to_string(&json).unwrap()).unwrap();
+    let kept = |run: &Run| (run.setting.durability, run.setting.log_slots);
+    let kept: Vec<_> = report.runs.iter().map(kept).collect();
+    assert_eq!(kept, [(Durability::Memory, 1024), (Durability::Disk, 1024)]);
+    let kernel = &report.host.kernel;
+    assert!(kernel.chars().all(|c| c.is_ascii_digit() || c == '.'), "{kernel}");
+    for run in &report.runs {
+        assert!(run.leader_user_us_per_request <= run.leader_cpu_us_per_request, "{run:?}");
+        assert!(run.leader_cpu_us_per_request > 0.0, "{run:?}");
+    }
+    assert!(stdout(&output).contains("x in memory"), "{}", stdout(&output));
+}
+
+#[test]
+fn only_one_series_of_runs_is_drawn() {
+    let temp = tempfile::tempdir().unwrap();
+    let report = |commit: &str| {
+        let path = temp.path().join(format!("{commit}.json"));
+        let host = format!(r#"{{"kernel":"6","cpus":2,"hook":"","fabric":"bridge","commit":"{commit}"}}"#);
+        std::fs::write(&path, format!(r#"{{"schema":1,"host":{host},"runs":[],"summary":[]}}"#)).unwrap();
+        path.to_str().unwrap().to_owned()
+    };
+    let (one, other, out) = (report("aaaa"), report("bbbb"), temp.path().join("out"));
+    let plot = |reports: &[&str]| run(&[&["plot", "--out", out.to_str().unwrap()], reports].concat());
+    let output = plot(&[&one, &other]);
+    assert_eq!(output.status.code(), Some(1));
+    assert!(stderr(&output).contains("the commit differs (aaaa, bbbb)"), "{}", stderr(&output));
+    let output = plot(&[&one, &one]);
+    assert_eq!(output.status.code(), Some(0), "nothing to draw is no failure");
+    assert!(stderr(&output).contains("nothing was varied"), "{}", stderr(&output));
+}
+
+#[test]
+fn the_benchmark_script_knows_its_comparisons() {
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scripts/bench");
+    let output = Command::new(script).args(["--only", "rate,nonsense"]).output().unwrap();
+    assert_eq!(output.status.code(), Some(2));
+    let said = stderr(&output);
+    assert!(said.contains("nonsense: there are replicas") && said.contains("disk slots rate"), "{said}");
+}
+
+#[test]
+fn demo_checks_everything_and_exits_0() {
+    if !privileged("demo_checks_everything_and_exits_0") {
+        return;
+    }
+    let temp = tempfile::tempdir().unwrap();
+    let json = temp.path().join("demo.json");
+    let output = run(&["demo", "--replicas", "3", "--seconds", "0.3", "--json", json.to_str().unwrap()]);
+    assert_eq!(output.status.code(), Some(0), "{}{}", stdout(&output), stderr(&output));
+    assert!(stdout(&output).contains("answers were right"), "{}", stdout(&output));
+    assert!(stdout(&output).contains("kernel UDP"), "{}", stdout(&output));
+    let report: Report = serde_json::from_str(&std::fs::read_to_string(&json).unwrap()).unwrap();
+    assert_eq!(report.runs.iter().any(|run| run.backend == "ebpf"), cfg!(feature = "ebpf"));
+}
+
+#[test]
+fn an_interrupted_demo_leaves_nothing() {
+    if !privileged("an_interrupted_demo_leaves_nothing") {
+        return;
+    }
+    // At moments of its life from the first to somewhere in the load, which goes on for much longer.
+    for after_ms in [5, 100, 400, 1500].into_iter().chain(by_tier(None, Some(3000))) {
+        let temp = tempfile::tempdir().unwrap();
+        // Whoever runs the tests in the background has SIGINT ignored, also by what they start.
+        let mut demo = Command::new("env")
+            .arg("--default-signal=INT")
+            .arg(program())
+            .args(["demo", "--replicas", "3", "--seconds", "20"])
+            .env("TMPDIR", temp.path())
+            .stdout(Stdio::null())
+            .spawn()
+            .unwrap();
+        std::thread::sleep(std::time::Duration::from_millis(after_ms));
+        let pid = demo.id();
+        let replicas = children(pid);
+        signal(pid, libc::SIGINT);
+        // Before its handler is in place a signal simply ends it; afterwards it exits with 1.
+        let code = wait_for("its end", || demo.try_wait().unwrap()).code();
+        assert!(matches!(code, None | Some(1)), "after {after_ms} ms");
+        wait_for("the replicas' end", || replicas.iter().all(|pid| !alive(*pid)).then_some(()));
+        assert_eq!(std::fs::read_dir(temp.path()).unwrap().count(), 0, "after {after_ms} ms");
+    }
+}
+
+#[cfg(feature = "ebpf")]
+#[test]
+fn bench_leaves_nothing_on_the_machines_bpf_file_system() {
+    if !privileged("bench_leaves_nothing_on_the_machines_bpf_file_system") {
+        return;
+    }
+    let script = r#"
+        set -e
+        mount -t bpf bpf /sys/fs/bpf
+        "$0" bench --backends ebpf --durability process --replicas 3 --clients 2 --seconds 0.1 --repeat 1
+        test ! -e /sys/fs/bpf/electrode
+    "#;
+    let output =
+        Command::new("unshare").args(["--mount", "sh", "-c", script]).arg(program()).output().unwrap();
+    assert!(output.status.success(), "{}", stderr(&output));
+}

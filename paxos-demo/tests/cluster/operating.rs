@@ -1,0 +1,170 @@
+//! `docs/operating.md`, followed literally on three virtual hosts.
+
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+
+use crate::common::{privileged, program, signal, wait_for};
+use electrode::fabric::{Fabric, FabricConfig};
+
+const HOSTS: usize = 3;
+
+fn page(name: &str) -> String {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs").join(name);
+    std::fs::read_to_string(path).unwrap()
+}
+
+/// What stands in the first block of this language behind a heading.
+fn block(page: &str, heading: &str, language: &str) -> String {
+    blocks(page, heading, language).remove(0)
+}
+
+fn blocks(page: &str, heading: &str, language: &str) -> Vec<String> {
+    let (_, behind) = page.split_once(&format!("\n## {heading}\n")).unwrap_or_else(|| panic!("no {heading}"));
+    let section = behind.split("\n## ").next().unwrap();
+    let begin = format!("```{language}\n");
+    let blocks = section.split(&begin).skip(1).map(|rest| rest.split("```").next().unwrap().to_owned());
+    blocks.collect()
+}
+
+/// Three machines with the program on their path, each with a directory of its own.
+struct Hosts {
+    fabric: Fabric,
+    temp: tempfile::TempDir,
+    replicas: [Option<Child>; HOSTS],
+}
+
+impl Hosts {
+    fn new() -> Self {
+        let fabric = Fabric::new(FabricConfig { hosts: HOSTS, ..FabricConfig::default() }).unwrap();
+        let temp = tempfile::tempdir().unwrap();
+        let hosts = Self { fabric, temp, replicas: [None, None, None] };
+        let page = page("configuration.md");
+        for host in 0..HOSTS {
+            std::fs::create_dir(hosts.dir(host)).unwrap();
+            // The addresses are those of these hosts.
+            let config = block(&page, "cluster.toml", "toml").replace("10.0.0.", "10.76.0.");
+            std::fs::write(hosts.dir(host).join("cluster.toml"), config).unwrap();
+            hosts.run(host, "ip link set lo up");
+        }
+        hosts
+    }
+
+    fn dir(&self, host: usize) -> PathBuf {
+        self.temp.path().join(host.to_string())
+    }
+
+    fn command(&self, host: usize, line: &str) -> Command {
+        let line = line.replace("--id 0", &format!("--id {host}")).replace("/var/lib/electrode", "data");
+        let path = format!("{}:{}", program().parent().unwrap().display(), std::env::var("PATH").unwrap());
+        let mut command = Command::new("nsenter");
+        command.arg(format!("--net={}", self.fabric.host(host).netns().path().display()));
+        command.args(["sh", "-c", &format!("exec {line}")]).env("PATH", path).current_dir(self.dir(host));
+        command.stdin(Stdio::null());
+        command
+    }
+
+    fn run(&self, host: usize, line: &str) -> String {
+        let output = self.command(host, line).output().unwrap();
+        let (said, error) = (output.stdout, String::from_utf8_lossy(&output.stderr).into_owned());
+        assert!(output.status.success(), "host {host}: {line}: {error}");
+        String::from_utf8(said).unwrap()
+    }
+
+    /// Does on a host what the lines say; what they print.
+    fn follow(&mut self, host: usize, lines: &str) -> Vec<String> {
+        let mut said = Vec::new();
+        for line in lines.lines() {
+            if !line.starts_with("paxos-demo replica ") {
+                said.push(self.run(host, line));
+                continue;
+            }
+            if let Some(mut before) = self.replicas[host].take() {
+                assert!(before.wait().unwrap().success(), "it was stopped as planned");
+            }
+            let log =
+                std::fs::File::options().append(true).create(true).open(self.dir(host).join("log")).unwrap();
+            self.replicas[host] =
+                Some(self.command(host, line).stdout(Stdio::null()).stderr(log).spawn().unwrap());
+        }
+        said
+    }
+
+    /// Waits for a group that serves.
+    fn await_group(&self) {
+        wait_for("all to serve", || {
+            let status = self.command(0, "paxos-demo client --config cluster.toml status").output().unwrap();
+            let said = String::from_utf8_lossy(&status.stdout).into_owned();
+            let serve = said.matches(" Leader in view").count() == 1
+                && said.matches(" Follower in view").count() == 2;
+            serve.then_some(())
+        });
+    }
+}
+
+impl Drop for Hosts {
+    fn drop(&mut self) {
+        for replica in self.replicas.iter_mut().flatten() {
+            let _ = replica.kill();
+            let _ = replica.wait();
+        }
+    }
+}
+
+#[test]
+fn a_group_is_run_by_who_reads_one_page() {
+    if !privileged("a_group_is_run_by_who_reads_one_page") {
+        return;
+    }
+    let page = page("operating.md");
+    let mut hosts = Hosts::new();
+    let [start, ask] = &blocks(&page, "Deploy", "sh")[..2] else { panic!("two blocks") };
+    let found = |hosts: &mut Hosts| {
+        (0..HOSTS).for_each(|host| drop(hosts.follow(host, start)));
+        hosts.await_group();
+    };
+    found(&mut hosts);
+    let said = hosts.follow(1, ask);
+    assert_eq!(said[0].lines().count(), HOSTS);
+    assert_eq!(said[1..], ["OK\n", "hello\n"]);
+
+    let upgrade = block(&page, "Upgrade, and go back", "sh");
+    (0..HOSTS).for_each(|host| drop(hosts.follow(host, &upgrade)));
+    hosts.await_group();
+    assert_eq!(hosts.run(2, "redis-cli -p 7000 get greeting"), "hello\n");
+
+    // The third host loses its disk.
+    const STOP: &str = "paxos-demo stop --config cluster.toml --id 0";
+    hosts.run(2, STOP);
+    std::fs::remove_dir_all(hosts.dir(2).join("data")).unwrap();
+    hosts.follow(2, &block(&page, "Replace a lost disk or host", "sh"));
+    hosts.await_group();
+
+    // It gets another address.
+    hosts.run(2, STOP);
+    let there = block(&page, "Move a replica to another address", "toml").replace("10.0.0.", "10.76.0.");
+    hosts.run(2, "ip addr add 10.76.0.9/24 dev eth0");
+    for host in 0..HOSTS {
+        let file = hosts.dir(host).join("cluster.toml");
+        let config = std::fs::read_to_string(&file).unwrap();
+        let (others, _) = config.split_once("[[replicas]]\nindex = 2\n").unwrap();
+        std::fs::write(&file, format!("{others}{there}")).unwrap();
+    }
+    for replica in hosts.replicas[..2].iter().flatten() {
+        signal(replica.id(), libc::SIGHUP);
+    }
+    hosts.follow(2, upgrade.lines().last().unwrap());
+    hosts.await_group();
+    assert_eq!(hosts.run(2, "redis-cli -p 7000 get greeting"), "hello\n");
+
+    let both = block(&page, "Backup and restore", "sh");
+    let (backup, restore) = both.split_once('\n').unwrap();
+    hosts.follow(0, backup);
+    for host in 0..HOSTS {
+        hosts.run(host, "paxos-demo stop --config cluster.toml --id 0 --force");
+        std::fs::remove_dir_all(hosts.dir(host).join("data")).unwrap();
+    }
+    found(&mut hosts);
+    assert_eq!(hosts.run(1, "redis-cli -p 7000 get greeting"), "\n");
+    hosts.follow(0, restore);
+    assert_eq!(hosts.run(1, "redis-cli -p 7000 get greeting"), "hello\n");
+}

@@ -1,0 +1,202 @@
+//! Members come and move by the log, as `docs/operating.md` has it. Each has a cluster.toml of its own, which nobody brings up to date.
+#![cfg(feature = "ebpf")]
+
+use std::net::{SocketAddr, UdpSocket};
+use std::path::PathBuf;
+use std::sync::atomic::AtomicBool;
+
+use crate::common::{
+    KillOnDrop, StopOnDrop, privileged, program, signal, stderr, stdout, wait_for, write_until,
+};
+use electrode::fabric::{Fabric, FabricConfig};
+use paxos_demo::client::Client;
+use paxos_demo::config::{ClusterConfig, Durability};
+use paxos_demo::session::Group;
+
+/// The last one is the clients'.
+const HOSTS: usize = 7;
+
+struct Site {
+    /// By index: the host, and the process.
+    running: [Option<(usize, KillOnDrop)>; 5],
+    fabric: Fabric,
+    dir: tempfile::TempDir,
+    first: ClusterConfig,
+    backend: &'static str,
+}
+
+impl Site {
+    fn of_three(backend: &'static str, durability: Durability) -> Self {
+        let fabric = Fabric::new(FabricConfig { hosts: HOSTS, ..FabricConfig::default() }).unwrap();
+        let addresses = (0..3).map(|host| (fabric.host(host).addr(), 7100).into()).collect();
+        let first = ClusterConfig { durability, ..ClusterConfig::new(1, addresses) };
+        let mut site =
+            Self { running: Default::default(), fabric, dir: tempfile::tempdir().unwrap(), first, backend };
+        site.first.save(&site.file("cluster.toml")).unwrap();
+        (0..3).for_each(|id| site.start(id, id, "--bootstrap"));
+        site.await_all();
+        site
+    }
+
+    fn file(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
+    }
+
+    fn address(&self, host: usize) -> SocketAddr {
+        (self.fabric.host(host).addr(), 7100).into()
+    }
+
+    fn command(&self, host: usize, line: &str) -> std::process::Command {
+        let mut command = self.fabric.host(host).netns().command(program());
+        command.args(line.split_whitespace()).current_dir(&self.dir);
+        command
+    }
+
+    /// A host gets the operator's file once.
+    fn start(&mut self, id: usize, host: usize, more: &str) {
+        let file = format!("host-{host}.toml");
+        if !self.file(&file).exists() {
+            std::fs::copy(self.file("cluster.toml"), self.file(&file)).unwrap();
+        }
+        let line = format!(
+            "replica --id {id} --config {file} --data-dir data-{id} --backend {} {more}",
+            self.backend
+        );
+        let log = std::fs::File::create(self.file(&format!("{id}.log"))).unwrap();
+        let process = self.command(host, &line).stdout(log.try_clone().unwrap()).stderr(log).spawn();
+        self.running[id] = Some((host, KillOnDrop(process.unwrap())));
+    }
+
+    fn stop(&mut self, id: usize) {
+        let (_, mut process) = self.running[id].take().unwrap();
+        signal(process.0.id(), libc::SIGTERM);
+        assert!(process.0.wait().unwrap().success());
+    }
+
+    /// `member ...` on the host of one that runs.
+    fn member(&self, request: &str) -> Result<String, String> {
+        let (host, _) = self.running.iter().flatten().next().unwrap();
+        let output = self.command(*host, &format!("member --timeout-s 60 {request}")).output().unwrap();
+        if output.status.success() { Ok(stdout(&output)) } else { Err(stderr(&output)) }
+    }
+
+    fn await_all(&self) {
+        let is_well = |(line, running): (&str, &Option<_>)| {
+            running.is_none() || line.ends_with("follows") || line.ends_with("leads")
+        };
+        wait_for("all that run", || {
+            self.member("list").ok()?.lines().zip(&self.running).all(is_well).then_some(())
+        });
+    }
+
+    fn client(&self, config: &ClusterConfig) -> Client {
+        let socket = self.fabric.host(HOSTS - 1).netns().run(|| UdpSocket::bind("0.0.0.0:0"));
+        Client::over(socket.unwrap().unwrap(), Group::new(config))
+    }
+
+    /// While somebody writes who knows the first addresses only. How much he wrote.
+    fn under_writes(&mut self, work: impl FnOnce(&mut Self)) -> u32 {
+        let (stop, client) = (&AtomicBool::new(false), self.client(&self.first));
+        std::thread::scope(|scope| {
+            let stop_writing = StopOnDrop(stop);
+            let writer = scope.spawn(move || write_until(stop, client));
+            work(self);
+            drop(stop_writing);
+            writer.join().expect("no request failed")
+        })
+    }
+
+    fn holds(&self, written: u32) {
+        let mut client = self.client(&ClusterConfig::load(&self.file("cluster.toml")).unwrap());
+        client.put(b"last", b"written").unwrap();
+        for key in 0..written {
+            assert_eq!(client.get(&key.to_le_bytes()).unwrap().as_deref(), Some(&b"written"[..]), "{key}");
+        }
+    }
+}
+
+#[test]
+fn a_whole_group_moves_while_it_serves() {
+    if !privileged("a_whole_group_moves_while_it_serves") {
+        return;
+    }
+    let mut site = Site::of_three("ebpf", Durability::Memory);
+    for (wrong, said) in [
+        (format!("move 1 {}", site.address(2)), "the address of replica 2"),
+        (format!("move 3 {}", site.address(3)), "there is no replica 3"),
+        (format!("add 4 {}", site.address(3)), "would be replica 3"),
+        (format!("add 1 {}", site.address(3)), "member move"),
+        ("add 3 [fd76::9]:7100".into(), "same kind"),
+    ] {
+        let refused = site.member(&wrong).unwrap_err();
+        assert!(refused.contains(said), "{wrong}: {refused}");
+    }
+    site.member(&format!("move 1 {} --dry-run", site.address(4))).unwrap();
+    assert!(site.member("save").unwrap().contains("has all addresses"), "nothing has changed");
+
+    let written = site.under_writes(|site| {
+        for id in [2, 1, 0] {
+            site.stop(id);
+            let mut waits = KillOnDrop(site.command(5, "client status --wait safe").spawn().unwrap());
+            site.member(&format!("move {id} {}", site.address(3 + id))).unwrap();
+            site.start(id, 3 + id, "");
+            assert!(waits.0.wait().unwrap().success(), "it learns of the move while it waits");
+            site.await_all();
+            let waited = site.command(5, "client --config host-5.toml status --wait safe").output().unwrap();
+            assert!(waited.status.success(), "by an old file: {}", stderr(&waited));
+        }
+    });
+    // Nobody is where its file says, and it has no log: its directory knows better.
+    site.running[2] = None;
+    site.start(2, 5, "");
+    site.await_all();
+    site.running[1] = None;
+    site.holds(written);
+}
+
+#[test]
+fn who_was_off_finds_a_leader_of_which_it_never_heard() {
+    if !privileged("who_was_off_finds_a_leader_of_which_it_never_heard") {
+        return;
+    }
+    let mut site = Site::of_three("udp", Durability::Disk);
+    site.stop(2);
+    let written = site.under_writes(|site| {
+        for (old, new) in [(0, 3), (1, 4)] {
+            site.member(&format!("add {new} {} --no-vote", site.address(new))).unwrap();
+            site.start(new, new, "--bootstrap");
+            wait_for("its vote", || site.member(&format!("replace {old} {new}")).ok());
+        }
+    });
+    site.start(2, 2, "");
+    site.await_all();
+    [0, 1].into_iter().for_each(|id| site.running[id] = None);
+    let is_well = |site: &Site| {
+        site.command(2, "client --config host-2.toml status").output().unwrap().status.success()
+    };
+    wait_for("a status that misses nobody without a vote", || is_well(&site).then_some(()));
+    site.running[3] = None;
+    assert!(!is_well(&site));
+    site.holds(written);
+}
+
+#[test]
+fn an_old_file_does_not_take_one_replica_for_another() {
+    if !privileged("an_old_file_does_not_take_one_replica_for_another") {
+        return;
+    }
+    let mut site = Site::of_three("udp", Durability::Disk);
+    std::fs::remove_file(site.file("host-2.toml")).unwrap();
+    for (id, host) in [(2, 3), (1, 2)] {
+        site.stop(id);
+        site.member(&format!("move {id} {}", site.address(host))).unwrap();
+        site.start(id, host, "");
+        site.await_all();
+    }
+    let statuses = site.client(&site.first).statuses(std::time::Duration::from_millis(300)).unwrap();
+    assert!(statuses[2].is_none(), "replica 1 answers there");
+    wait_for("the file", || site.member("save --config host-0.toml").ok());
+    let saved = ClusterConfig::load(&site.file("host-0.toml")).unwrap();
+    assert_eq!(saved.replicas, [0, 2, 3].map(|host| site.address(host)));
+    assert_eq!(saved.config_hash(), site.first.config_hash());
+}

@@ -1,0 +1,443 @@
+//! The program as scripts see it: exit codes, files, and what is left when it has ended.
+
+use electrode::fabric::NetNs;
+
+use crate::common::{
+    alive, children, free_ports, loopback, privileged, program, run, signal, start, stderr, stdout, wait_for,
+};
+use paxos_demo::cluster::Spec;
+use paxos_demo::cluster::ready::ReadyFile;
+use paxos_demo::config::Durability;
+use paxos_demo::message;
+use paxos_demo::state_machine::COMMAND_HEADER_BYTES;
+use std::fs::File;
+use std::io::Read;
+use std::os::fd::FromRawFd;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::ptr::{null, null_mut};
+use std::time::{Duration, Instant};
+
+/// What the program writes to a terminal.
+fn on_terminal(arguments: &[&str]) -> String {
+    let (mut ours, mut its) = (0, 0);
+    // SAFETY: two descriptors are written, and nothing else is asked for.
+    let opened = unsafe { libc::openpty(&mut ours, &mut its, null_mut(), null(), null()) };
+    assert_eq!(opened, 0);
+    // SAFETY: they are open and nobody else's.
+    let (mut ours, its) = unsafe { (File::from_raw_fd(ours), File::from_raw_fd(its)) };
+    let status = Command::new(program()).args(arguments).stdin(Stdio::null()).stdout(its).status().unwrap();
+    assert!(status.success());
+    let mut said = vec![0; 1000];
+    let length = ours.read(&mut said).unwrap();
+    String::from_utf8(said[..length].to_vec()).unwrap()
+}
+
+/// Ends the child if a test fails half way.
+struct Guard(Child);
+
+impl Guard {
+    fn start_that_says(arguments: &[&str], temp: &Path, said: impl Into<Stdio>) -> Self {
+        let mut command = Command::new(program());
+        command.args(arguments).env("TMPDIR", temp).stdin(Stdio::null()).stdout(said);
+        Self(command.spawn().unwrap())
+    }
+
+    /// A group of three on kernel UDP, and the path of its ready file.
+    fn cluster(more: &[&str], temp: &Path) -> (Self, PathBuf) {
+        Self::cluster_that_says(more, temp, Path::new("/dev/null"))
+    }
+
+    /// The same; what it says goes into a file.
+    fn cluster_that_says(more: &[&str], temp: &Path, said: &Path) -> (Self, PathBuf) {
+        let file = temp.join("ready.json");
+        let port = free_ports(3).to_string();
+        let of_all = ["cluster", "--replicas", "3", "--backend", "udp", "--resp-port", &port, "--ready-file"];
+        let arguments = [&of_all[..], &[file.to_str().unwrap()], more].concat();
+        (Self::start_that_says(&arguments, temp, File::create(said).unwrap()), file)
+    }
+
+    fn exit_code(mut self) -> Option<i32> {
+        wait_for("the program's end", || self.0.try_wait().unwrap()).code()
+    }
+}
+
+impl Drop for Guard {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+#[test]
+fn wrong_use_is_2_and_failure_is_1_with_a_reason() {
+    for arguments in [&["bench", "--batch", "7"][..], &["replica"], &["nonsense"], &[]] {
+        assert_eq!(run(arguments).status.code(), Some(2), "{arguments:?}");
+    }
+    let output = run(&["bench", "--payload-bytes", "5000"]);
+    assert_eq!(output.status.code(), Some(2));
+    assert!(stderr(&output).contains("--payload-bytes 5000"), "{}", stderr(&output));
+
+    let dir = tempfile::tempdir().unwrap();
+    let config = dir.path().join("cluster.toml");
+    std::fs::write(&config, "group = 1\nspeed = 9\n").unwrap();
+    let config = config.to_str().unwrap();
+    for arguments in
+        [&["client", "--config", config, "get", "k"][..], &["replica", "--config", config, "--id", "0"]]
+    {
+        let output = run(arguments);
+        assert_eq!(output.status.code(), Some(1));
+        assert!(stderr(&output).contains("line 2: unknown field `speed`"), "{}", stderr(&output));
+    }
+}
+
+#[test]
+fn a_client_reads_its_writes_and_a_dead_group_is_an_error() {
+    let mut cluster = start(loopback(3));
+    let config = cluster.config_path();
+    let config = config.to_str().unwrap();
+    let client = |arguments: &[&str]| {
+        run(&[&["client", "--config", config, "--timeout-ms", "500"], arguments].concat())
+    };
+    let missing = client(&["get", "k"]);
+    assert_eq!((stdout(&missing).as_str(), missing.status.code()), ("(nil)\n", Some(3)));
+    assert_eq!(stdout(&client(&["put", "k", "v w"])), "OK\n");
+    assert_eq!(stdout(&client(&["get", "k"])), "v w", "nothing but the value");
+    assert_eq!(on_terminal(&["client", "--config", config, "get", "k"]), "v w\r\n");
+    cluster.client().unwrap().put(b"bytes", b"\xff\0\n").unwrap();
+    assert_eq!(client(&["get", "bytes"]).stdout, b"\xff\0\n");
+    assert_eq!(stdout(&client(&["delete", "k"])), "1\n");
+    assert_eq!(stdout(&client(&["delete", "k"])), "0\n");
+    // More than one datagram holds.
+    let long = "x".repeat(100_000);
+    assert_eq!(stdout(&client(&["put", "long", &long])), "OK\n");
+    assert_eq!(stdout(&client(&["get", "long"])), long);
+
+    let output = client(&["status"]);
+    assert_eq!((output.status.code(), stdout(&output).lines().count()), (Some(0), 3));
+    assert_eq!(stderr(&output), "3 of 3, serving, no fast path\n");
+    assert!(stdout(&output).contains("Leader in view 0"));
+    (0..3).for_each(|id| cluster.kill(id).unwrap());
+    let output = client(&["put", "k", "w"]);
+    assert_eq!(output.status.code(), Some(1));
+    assert!(stderr(&output).contains("may have been applied or not"), "{}", stderr(&output));
+    let output = client(&["get", "k"]);
+    assert_eq!(output.status.code(), Some(1));
+    assert!(stderr(&output).contains("nothing was applied"), "{}", stderr(&output));
+    let since = Instant::now();
+    let silent = run(&["client", "--config", config, "status", "--timeout-ms", "2500"]);
+    assert_eq!(silent.status.code(), Some(1));
+    assert!(since.elapsed() >= Duration::from_millis(2500), "{:?}", since.elapsed());
+}
+
+/// On the host, the addresses of virtual hosts may be somebody else's. So this host is one without any network.
+#[test]
+fn a_group_on_virtual_hosts_is_reached_from_there_alone() {
+    if !privileged("a_group_on_virtual_hosts_is_reached_from_there_alone") {
+        return;
+    }
+    let temp = tempfile::tempdir().unwrap();
+    let spec = Spec { loopback: false, data_dir: Some(temp.path().to_owned()), ..loopback(1) };
+    let (host, cluster) = (NetNs::new().unwrap(), start(spec));
+    let (config, netns) = (cluster.config_path(), cluster.client_netns().unwrap());
+    let [config, netns] = [&config, &netns].map(|path| path.to_str().unwrap());
+    let client = |more: &[&str]| run(&[&["client", "--config", config, "put", "k", "v"], more].concat());
+    let refusal = || host.run(|| stderr(&client(&[]))).unwrap();
+    assert!(refusal().contains(&format!("--netns {netns}")), "{}", refusal());
+    for command in [&["stop", "--id", "0"][..], &["backup", "f"]] {
+        let output = host.run(|| run(&[command, &["--config", config]].concat())).unwrap();
+        assert!(stderr(&output).contains("Nothing was sent"), "{}", stderr(&output));
+    }
+    assert_eq!(stdout(&host.run(|| client(&["--netns", netns])).unwrap()), "OK\n");
+    let inside = cluster.fabric().unwrap().host(0).netns().run(|| client(&[])).unwrap();
+    assert_eq!(stdout(&inside), "OK\n");
+    drop(cluster);
+    assert!(refusal().contains("has ended"), "{}", refusal());
+}
+
+#[test]
+fn a_cluster_that_is_dropped_leaves_no_process() {
+    let cluster = start(loopback(5));
+    let pids: Vec<u32> = (0..5).map(|id| cluster.pid(id).unwrap()).collect();
+    let directory = cluster.config_path();
+    assert!(pids.iter().all(|pid| alive(*pid)));
+    drop(cluster);
+    assert!(pids.iter().all(|pid| !alive(*pid)));
+    assert!(!directory.exists());
+}
+
+#[test]
+fn a_replica_that_cannot_start_says_why() {
+    let mut spec = loopback(1);
+    spec.backend = paxos_demo::cli::BackendChoice::Ebpf;
+    let error = match paxos_demo::cluster::Cluster::start(spec, &paxos_demo::stop::Stop::default()) {
+        Ok(_) => panic!("on loopback every peer is local, and no packet meets a hook"),
+        Err(error) => error.to_string(),
+    };
+    assert!(error.contains("replica 0 ended") && error.contains("error:"), "{error}");
+}
+
+#[test]
+fn the_ready_file_follows_the_replicas() {
+    let temp = tempfile::tempdir().unwrap();
+    let (cluster, file) = Guard::cluster(&[], temp.path());
+    let read = || -> Option<ReadyFile> {
+        Some(serde_json::from_str(&std::fs::read_to_string(&file).ok()?).unwrap())
+    };
+    let ready = wait_for("the ready file", read);
+    assert_eq!((ready.schema, ready.replicas.len()), (1, 3));
+    let mut client = crate::common::Redis::connect(ready.replicas[1].resp.parse().unwrap());
+    assert_eq!(client.call(&["SET", "k", "v"]), "+OK");
+
+    let victim = ready.replicas[2].pid.expect("it serves");
+    signal(victim, libc::SIGKILL);
+    wait_for("news of the dead replica", || read().filter(|ready| ready.replicas[2].pid.is_none()));
+    assert_eq!(client.call(&["GET", "k"]), "v", "two of three go on");
+
+    let pid = cluster.0.id();
+    let others = children(pid);
+    assert_eq!(others.len(), 2, "the dead one was reaped");
+    signal(pid, libc::SIGINT);
+    assert_eq!(cluster.exit_code(), Some(0));
+    assert!(others.iter().all(|pid| !alive(*pid)));
+    assert_eq!(
+        std::fs::read_dir(temp.path()).unwrap().count(),
+        0,
+        "neither ready file nor directory is left"
+    );
+}
+
+#[test]
+fn a_dead_replica_is_started_again_if_asked_for() {
+    let temp = tempfile::tempdir().unwrap();
+    let data = temp.path().join("data");
+    let more = ["--restart-after-ms", "1", "--data-dir", data.to_str().unwrap()];
+    let (cluster, file) = Guard::cluster(&more, temp.path());
+    let ready: ReadyFile = wait_for("the ready file", || {
+        Some(serde_json::from_str(&std::fs::read_to_string(&file).ok()?).unwrap())
+    });
+    let log = data.join("replica-1.log");
+    let length = std::fs::metadata(&log).unwrap().len();
+    signal(ready.replicas[1].pid.unwrap(), libc::SIGKILL);
+    // Whether it has rejoined yet or not, it says that it was started.
+    wait_for("its next life", || (std::fs::metadata(&log).unwrap().len() > length).then_some(()));
+    let mut client = crate::common::Redis::connect(ready.replicas[0].resp.parse().unwrap());
+    assert_eq!(client.call(&["SET", "k", "v"]), "+OK");
+    signal(cluster.0.id(), libc::SIGTERM);
+    assert_eq!(cluster.exit_code(), Some(0));
+    assert!(data.join("cluster.toml").exists(), "a directory that was given stays");
+}
+
+/// What its operator wrote into cluster.toml outlives starts, those that come to nothing, too.
+#[test]
+fn a_group_keeps_its_settings_and_says_who_stays_down() {
+    let temp = tempfile::tempdir().unwrap();
+    let [data, said] = ["data", "said"].map(|name| temp.path().join(name));
+    let file = data.join("cluster.toml");
+    let start = |durability: &str| {
+        let more = ["--durability", durability, "--data-dir", data.to_str().unwrap()];
+        Guard::cluster_that_says(&more, temp.path(), &said)
+    };
+    let (cluster, ready) = start("disk");
+    wait_for("the ready file", || ready.exists().then_some(()));
+    signal(cluster.0.id(), libc::SIGINT);
+    assert_eq!(cluster.exit_code(), Some(0));
+
+    let written = std::fs::read_to_string(&file).unwrap();
+    let edited = written.replace("leader_timeout_ms = 300", "leader_timeout_ms = 700 # a slow host");
+    assert_ne!(edited, written);
+    std::fs::write(&file, &edited).unwrap();
+    assert_eq!(start("memory").0.exit_code(), Some(1), "the directory is of another durability");
+    assert_eq!(std::fs::read_to_string(&file).unwrap(), edited);
+    let (_cluster, ready) = start("disk");
+    let ready: ReadyFile = wait_for("the ready file", || {
+        Some(serde_json::from_str(&std::fs::read_to_string(&ready).ok()?).unwrap())
+    });
+    assert_eq!(std::fs::read_to_string(&file).unwrap(), edited);
+
+    let [config, netns] = [&file, &ready.client_netns].map(|path| path.to_str().unwrap());
+    let output = run(&["stop", "--id", "2", "--config", config, "--netns", netns]);
+    assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
+    let how = format!("cluster --rolling-restart --data-dir {}", data.display());
+    wait_for("what to do", || {
+        let said = std::fs::read_to_string(&said).unwrap();
+        (said.contains("Replica 2 stays down") && said.contains(&how)).then_some(())
+    });
+}
+
+/// Its addresses are ports that were free once, and what its replicas have written belongs to them.
+#[test]
+fn a_group_on_the_loopback_address_is_started_again() {
+    let temp = tempfile::tempdir().unwrap();
+    let durability = Durability::Disk;
+    let spec = || Spec { durability, data_dir: Some(temp.path().to_owned()), ..loopback(3) };
+    start(spec()).client().unwrap().put(b"k", b"v").unwrap();
+    assert_eq!(start(spec()).client().unwrap().get(b"k").unwrap().as_deref(), Some(&b"v"[..]));
+}
+
+/// The kernel's logs may be on a file system that ends with the cluster.
+#[cfg(feature = "ebpf")]
+#[test]
+fn a_cluster_that_ends_after_its_replicas_were_killed_loses_nothing() {
+    if !privileged("a_cluster_that_ends_after_its_replicas_were_killed_loses_nothing") {
+        return;
+    }
+    let temp = tempfile::tempdir().unwrap();
+    let (durability, backend) = (Durability::Process, paxos_demo::cli::BackendChoice::Ebpf);
+    let spec = || Spec {
+        durability,
+        backend,
+        loopback: false,
+        data_dir: Some(temp.path().to_owned()),
+        ..loopback(3)
+    };
+    let mut cluster = start(spec());
+    cluster.client().unwrap().put(b"k", b"v").unwrap();
+    (0..3).for_each(|id| cluster.kill(id).unwrap());
+    drop(cluster);
+    assert_eq!(start(spec()).client().unwrap().get(b"k").unwrap().as_deref(), Some(&b"v"[..]));
+}
+
+/// As an operator restarts a group for a new binary. What mode memory knows is in its processes alone.
+#[test]
+fn a_group_is_restarted_one_by_one_and_loses_nothing() {
+    let temp = tempfile::tempdir().unwrap();
+    let data = temp.path().join("data");
+    let more = ["--restart-after-ms", "1", "--data-dir", data.to_str().unwrap()];
+    let (cluster, file) = Guard::cluster(&more, temp.path());
+    let ready = || serde_json::from_str::<ReadyFile>(&std::fs::read_to_string(&file).ok()?).ok();
+    let all = wait_for("the ready file", ready);
+    let mut client = crate::common::Redis::connect(all.replicas[0].resp.parse().unwrap());
+    let value = "v".repeat(10_000);
+    for key in 0..500 {
+        assert_eq!(client.call(&["SET", &key.to_string(), &value]), "+OK");
+    }
+    let (config, netns) = (data.join("cluster.toml"), all.client_netns);
+    let [config, netns] = [&config, &netns].map(|path| path.to_str().unwrap());
+    let status = ["client", "--config", config, "--netns", netns, "status", "--wait", "safe"];
+    for replica in &all.replicas {
+        let pid = replica.pid.expect("it serves");
+        signal(pid, libc::SIGTERM);
+        wait_for("its end", || (!alive(pid)).then_some(()));
+        let safe = run(&status);
+        assert_eq!(safe.status.code(), Some(0), "{}{}", stdout(&safe), stderr(&safe));
+    }
+    let mut client = crate::common::Redis::connect(all.replicas[0].resp.parse().unwrap());
+    for key in 0..500 {
+        assert_eq!(client.call(&["GET", &key.to_string()]), value, "{key}");
+    }
+    drop(cluster);
+}
+
+#[test]
+fn a_group_on_ipv6_serves() {
+    if !privileged("a_group_on_ipv6_serves") {
+        return;
+    }
+    for backend in ["auto", "udp"] {
+        let mut spec = loopback(3);
+        spec.loopback = false;
+        spec.family = electrode::fabric::Family::V6;
+        spec.backend = clap::ValueEnum::from_str(backend, false).unwrap();
+        let cluster = start(spec);
+        assert!(cluster.config().is_ipv6());
+        let mut client = cluster.client().unwrap();
+        let room = message::part_bytes_max(cluster.config().payload_bytes_max as usize);
+        let value = vec![7; room - COMMAND_HEADER_BYTES - b"k".len()];
+        for _ in 0..20 {
+            client.put(b"k", &value).unwrap();
+            assert_eq!(client.get(b"k").unwrap().as_deref(), Some(&value[..]));
+        }
+    }
+}
+
+#[test]
+fn killing_the_supervisor_ends_its_replicas() {
+    let temp = tempfile::tempdir().unwrap();
+    let (cluster, file) = Guard::cluster(&[], temp.path());
+    wait_for("the ready file", || file.exists().then_some(()));
+    let replicas = children(cluster.0.id());
+    assert_eq!(replicas.len(), 3);
+    signal(cluster.0.id(), libc::SIGKILL);
+    drop(cluster);
+    wait_for("the replicas' end", || replicas.iter().all(|pid| !alive(*pid)).then_some(()));
+}
+
+#[test]
+fn a_host_knows_what_it_can_do_with_a_configuration() {
+    let temp = tempfile::tempdir().unwrap();
+    let [file, keys] = ["cluster.toml", "keys.toml"].map(|name| temp.path().join(name));
+    // An address for documentation, and no host's. Nothing is sent there.
+    let elsewhere = "203.0.113.1:7100";
+    let own = std::net::UdpSocket::bind("0.0.0.0:0").unwrap();
+    let is_connected = own.connect(elsewhere).is_ok();
+    let local = own.local_addr().unwrap();
+    drop(own);
+    let own =
+        std::net::UdpSocket::bind(if is_connected { local } else { "127.0.0.1:0".parse().unwrap() }).unwrap();
+    let members = vec![own.local_addr().unwrap(), elsewhere.parse().unwrap()];
+    let mut group = electrode_replica::Group::new(1, members);
+    group.key_file = Some("keys.toml".into());
+    group.save(&file).unwrap();
+    let check = || run(&["check", file.to_str().unwrap()]);
+    let refused = |words: &str| {
+        let output = check();
+        assert_eq!(output.status.code(), Some(1), "{}", stdout(&output));
+        assert!(stderr(&output).contains(words), "{}", stderr(&output));
+    };
+    refused("cannot read the key file");
+    assert!(run(&["key", "new", keys.to_str().unwrap()]).status.success());
+    refused("cannot be had");
+    drop(own);
+    if !is_connected {
+        return refused("only this host reaches it");
+    }
+    let output = check();
+    assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
+    for words in [
+        "(MTU",
+        "203.0.113.1:7100: not this host's",
+        "backend of `auto`: ",
+        "alone may read it",
+        "here: replica 0",
+    ] {
+        assert!(stdout(&output).contains(words), "no {words} in {}", stdout(&output));
+    }
+    std::fs::set_permissions(&keys, std::os::unix::fs::PermissionsExt::from_mode(0o644)).unwrap();
+    refused("chmod 600");
+    group.key_file = None;
+    group.replicas[0] = "127.0.0.1:7100".parse().unwrap();
+    group.save(&file).unwrap();
+    refused("only this host reaches it");
+    group.replicas.remove(0);
+    group.save(&file).unwrap();
+    refused("none of its addresses is this host's");
+}
+
+#[test]
+fn a_file_is_no_data_directory() {
+    let temp = tempfile::tempdir().unwrap();
+    let [config, file] = ["cluster.toml", "file"].map(|name| temp.path().join(name));
+    let group = electrode_replica::Group::loopback(1).unwrap();
+    group.save(&config).unwrap();
+    std::fs::write(&file, "").unwrap();
+    for dir in [&file, &file.join("data")] {
+        let arguments = ["replica", "--bootstrap", "--id", "0", "--config", config.to_str().unwrap()];
+        let output = run(&[&arguments[..], &["--data-dir", dir.to_str().unwrap()]].concat());
+        assert_eq!(output.status.code(), Some(1));
+        assert!(stderr(&output).contains(&format!("{} is a file", file.display())), "{}", stderr(&output));
+    }
+}
+
+#[test]
+fn a_taken_port_is_an_error_with_advice() {
+    let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let port = taken.local_addr().unwrap().port().to_string();
+    let output = run(&["cluster", "--replicas", "1", "--backend", "udp", "--resp-port", &port]);
+    assert_eq!(output.status.code(), Some(1));
+    assert!(
+        stderr(&output).contains(&port) && stderr(&output).contains("--resp-port"),
+        "{}",
+        stderr(&output)
+    );
+}

@@ -1,0 +1,27 @@
+//! Reads of real groups, with leases and without.
+
+use crate::common::network::statuses;
+use crate::common::{loopback, start, without_retries};
+
+/// How many of 1000 reads the leader serves under its lease.
+fn answered_by_lease(read_leases: bool) -> u64 {
+    let mut spec = without_retries(loopback(3));
+    spec.read_leases = read_leases;
+    let cluster = start(spec);
+    let mut client = cluster.client().unwrap();
+    for round in 0..50_u8 {
+        client.put(b"k", &[round]).unwrap();
+        for _ in 0..20 {
+            assert_eq!(client.get(b"k").unwrap(), Some(vec![round]));
+        }
+    }
+    statuses(&cluster).iter().map(|status| status.replica.counters.reads_by_lease).sum()
+}
+
+#[test]
+fn a_leader_reads_by_itself_unless_that_is_switched_off() {
+    // Each expiry of the lease costs one read, and 500 expiries take minutes.
+    let reads = answered_by_lease(true);
+    assert!(reads > 500, "{reads}");
+    assert_eq!(answered_by_lease(false), 0);
+}

@@ -1,0 +1,195 @@
+//! `paxos-demo cluster --rolling-restart`: a whole group gets a new program while it serves.
+
+use std::io::{BufRead, BufReader};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Output, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use crate::common::{PATIENCE, StopOnDrop, free_ports, program, signal, wait_for};
+use electrode::fabric::NetNs;
+use paxos_demo::client::Client;
+use paxos_demo::cluster::ready::ReadyFile;
+use paxos_demo::config::ClusterConfig;
+use paxos_demo::session::Group;
+use paxos_demo::status::RoleName;
+use tempfile::TempDir;
+
+/// A `cluster` that was started by a link to a program of its own.
+struct Site {
+    temp: TempDir,
+    cluster: Child,
+    ready: ReadyFile,
+}
+
+impl Site {
+    fn start(replicas: u16) -> Self {
+        let temp = tempfile::tempdir().unwrap();
+        let own = temp.path().join("program");
+        let copy = "ln \"$1\" \"$2-1\" 2>/dev/null || cp \"$1\" \"$2-1\"; ln -s program-1 \"$2\"";
+        sh(copy, &[&program(), &own]);
+        let file = temp.path().join("ready.json");
+        let mut command = Command::new(own);
+        command.args(["cluster", "--backend", "udp", "--replicas", &replicas.to_string()]);
+        command.args(["--resp-port", &free_ports(replicas).to_string()]);
+        command.arg("--data-dir").arg(temp.path().join("data")).arg("--ready-file").arg(&file);
+        let cluster = command.stdin(Stdio::null()).stdout(Stdio::null()).spawn().unwrap();
+        let ready =
+            wait_for("the ready file", || serde_json::from_str(&std::fs::read_to_string(&file).ok()?).ok());
+        Self { temp, cluster, ready }
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.temp.path().join(name)
+    }
+
+    /// Replaces the program by one that does this first, and then runs as before.
+    fn install(&self, first: &str) {
+        let script = format!("#!/bin/sh\n{first}\nexec {} \"$@\"\n", program().display());
+        let replace = "printf %s \"$2\" > \"$1.new\" && chmod 755 \"$1.new\" && mv \"$1.new\" \"$1\"";
+        sh(replace, &[&self.path("program"), Path::new(&script)]);
+    }
+
+    fn ask(&self) -> Command {
+        let mut command = Command::new(program());
+        command
+            .args(["cluster", "--rolling-restart", "--data-dir"])
+            .arg(self.path("data"))
+            .stdin(Stdio::null());
+        command
+    }
+
+    fn client(&self) -> Client {
+        let config = ClusterConfig::load(&self.ready.config).unwrap();
+        let open = || Client::open(Group::new(&config).with_timeout(PATIENCE)).unwrap();
+        // Without root the group has no network of its own.
+        NetNs::open(&self.ready.client_netns).and_then(|netns| netns.run(open)).unwrap_or_else(|_| open())
+    }
+
+    fn pids(&self) -> Vec<u32> {
+        let statuses = self.client().statuses(PATIENCE).unwrap();
+        statuses.into_iter().map(|status| status.expect("all answer").node.pid).collect()
+    }
+}
+
+impl Drop for Site {
+    fn drop(&mut self) {
+        signal(self.cluster.id(), libc::SIGINT);
+        let _ = self.cluster.wait();
+    }
+}
+
+/// By a process of its own: a file that this one has open for writing could be inherited, and then nobody can run it.
+fn sh(script: &str, arguments: &[&Path]) {
+    assert!(Command::new("sh").args(["-c", script, "sh"]).args(arguments).status().unwrap().success());
+}
+
+fn said(output: &Output) -> String {
+    String::from_utf8_lossy(&[&output.stdout[..], &output.stderr[..]].concat()).into_owned()
+}
+
+/// In durability `memory`, where the processes have everything.
+#[test]
+fn a_new_program_is_taken_and_nobody_notices() {
+    let site = Site::start(5);
+    let mut client = site.client();
+    let value = vec![7; 10_000];
+    (0..200_u32).for_each(|key| client.put(&key.to_le_bytes(), &value).unwrap());
+    let before = site.pids();
+    let go = site.path("go");
+    site.install(&format!(
+        "[ \"$1\" = replica ] && echo the new one\nwhile [ \"$1\" = replica ] && [ ! -e {} ]; do sleep 0.02; done",
+        go.display()
+    ));
+
+    let is_over = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        let end = StopOnDrop(&is_over);
+        let writer = scope.spawn(|| {
+            let mut client = site.client();
+            let mut count = 0_u64;
+            while !is_over.load(Ordering::Relaxed) {
+                count += 1;
+                client.put(b"count", &count.to_le_bytes()).expect("it is served all the time");
+            }
+            count
+        });
+        let mut restart = site.ask().stdout(Stdio::piped()).spawn().unwrap();
+        let mut lines = BufReader::new(restart.stdout.take().unwrap()).lines();
+        let first = lines.next().expect("progress").unwrap();
+        let id = first
+            .strip_prefix("Restarting replica ")
+            .and_then(|rest| rest.strip_suffix(" ..."))
+            .expect(&first);
+        let waits = lines.next().expect("the next one has to wait").unwrap();
+        assert_eq!(waits, format!("Waiting, since replica {id} is not back yet"));
+        let second = said(&site.ask().output().unwrap());
+        assert!(
+            second.contains("not all replicas were restarted: another rolling restart is under way"),
+            "{second}"
+        );
+
+        // One more dies, and three are left: it is started again, too.
+        let victim = wait_for("another follower", || {
+            let mut answers = client.statuses(Duration::from_secs(1)).unwrap().into_iter().flatten();
+            answers.find(|status| status.replica.role == RoleName::Follower)
+        });
+        signal(victim.node.pid, libc::SIGKILL);
+        std::fs::write(&go, "").unwrap();
+
+        let rest: Vec<String> = lines.map(Result::unwrap).collect();
+        assert!(restart.wait().unwrap().success(), "{rest:?}");
+        assert_eq!(rest.last().unwrap(), "All replicas have been restarted and serve.");
+        drop(end);
+        let count = writer.join().unwrap();
+        assert_eq!(client.get(b"count").unwrap().unwrap(), count.to_le_bytes());
+    });
+    (0..200_u32).for_each(|key| assert_eq!(client.get(&key.to_le_bytes()).unwrap().as_ref(), Some(&value)));
+    for (id, (before, after)) in before.into_iter().zip(site.pids()).enumerate() {
+        assert_ne!(before, after);
+        let log = std::fs::read_to_string(site.path(&format!("data/replica-{id}.log"))).unwrap();
+        assert!(log.contains("the new one"), "replica {id}");
+    }
+}
+
+#[test]
+fn a_program_that_does_not_work_ends_no_group() {
+    let site = Site::start(3);
+    let mut client = site.client();
+    client.put(b"k", b"v").unwrap();
+    let before = site.pids();
+    site.install("exit 3");
+    let refused = site.ask().output().unwrap();
+    assert_eq!(refused.status.code(), Some(1));
+    assert!(said(&refused).contains("--version ends with exit status: 3"), "{}", said(&refused));
+    assert_eq!(site.pids(), before, "nobody was restarted for that");
+
+    site.install("[ \"$1\" = replica ] && echo it is broken && exit 1");
+    let broken = site.ask().output().unwrap();
+    assert_eq!(broken.status.code(), Some(1));
+    assert!(said(&broken).contains("ends again and again; it said:\n"), "{}", said(&broken));
+    assert!(said(&broken).contains("it is broken"), "{}", said(&broken));
+    assert_eq!(client.get(b"k").unwrap().as_deref(), Some(&b"v"[..]), "the others go on");
+
+    site.install("");
+    let mended = site.ask().output().unwrap();
+    assert!(mended.status.success(), "{}", said(&mended));
+    assert!(site.pids().iter().all(|pid| !before.contains(pid)));
+    assert_eq!(client.get(b"k").unwrap().as_deref(), Some(&b"v"[..]));
+}
+
+#[test]
+fn who_is_not_there_is_not_waited_for() {
+    let mut site = Site::start(1);
+    let only = site.ask().output().unwrap();
+    assert_eq!(only.status.code(), Some(1));
+    assert!(said(&only).contains("it is the only one"), "{}", said(&only));
+    site.cluster.kill().unwrap();
+    assert!(site.path("data/rolling-restart").exists(), "it had no time to tidy up");
+    // Its descriptors are closed at the latest when it can be reaped.
+    let nobody = wait_for("its end", || {
+        let output = site.ask().output().unwrap();
+        said(&output).contains("no `paxos-demo cluster` keeps a group up").then_some(output)
+    });
+    assert_eq!(nobody.status.code(), Some(1));
+}

@@ -1,0 +1,39 @@
+//! A cluster on the eBPF backend uses all three offloads for every write. Counters decide this test;
+//! `scripts/test --full` also measures the speedup.
+#![cfg(feature = "ebpf")]
+
+use paxos_demo::cli::BackendChoice;
+use paxos_demo::cluster::Spec;
+
+use crate::common::network::{count, leader, statuses};
+use crate::common::{privileged, program, start, wait_for, without_retries};
+
+const WRITES: u64 = 500;
+
+#[test]
+fn the_kernel_broadcasts_acknowledges_and_counts_every_write() {
+    if !privileged("the_kernel_broadcasts_acknowledges_and_counts_every_write") {
+        return;
+    }
+    let spec = Spec { program: program(), backend: BackendChoice::Ebpf, ..Spec::new(5).unwrap() };
+    let cluster = start(without_retries(spec));
+    let (leader, mut client) = (leader(&cluster), cluster.client().unwrap());
+    let settled = || {
+        wait_for("all replicas to apply the log", || {
+            let all = statuses(&cluster);
+            all.iter().all(|status| status.replica.applied == all[leader].replica.last_op).then_some(all)
+        })
+    };
+    client.put(b"first", b"write").unwrap();
+    let before = settled();
+    (0..WRITES).for_each(|key| client.put(&key.to_le_bytes(), b"value").unwrap());
+    let after = settled();
+
+    let counted = |id: usize, verdict: &str| count(&after[id], verdict) - count(&before[id], verdict);
+    assert!(counted(leader, "clone_sent") >= 4 * WRITES, "{:?}", after[leader].node);
+    let quorums = counted(leader, "pass_quorum") + counted(leader, "drop_quorum_quiet");
+    assert!(quorums >= WRITES, "{:?}", after[leader].node);
+    for follower in (0..5).filter(|id| *id != leader) {
+        assert!(counted(follower, "tx_ack") >= WRITES, "{:?}", after[follower].node);
+    }
+}

@@ -1,0 +1,286 @@
+//! `paxos-demo stop`: what it refuses, and whom it never signals.
+
+use std::io::{BufRead, BufReader, ErrorKind, Write};
+use std::net::{TcpStream, UdpSocket};
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use crate::common::{PATIENCE, alive, loopback, privileged, program, signal, start, wait_for};
+use electrode::fabric::{Fabric, FabricConfig};
+use electrode::types::{ReplicaSet, View};
+use electrode::wire::Origin;
+use electrode_testkit::by_tier;
+use paxos_demo::cluster::Cluster;
+use paxos_demo::config::{ClusterConfig, Durability};
+use paxos_demo::message::{self, Packet};
+use paxos_demo::session::Group;
+use paxos_demo::stop::Stop;
+use zerocopy::IntoBytes;
+
+/// The exit code, and all that it said.
+fn stop(config: &Path, id: usize, more: &[&str]) -> (Option<i32>, String) {
+    let mut command = Command::new(program());
+    command.arg("stop").arg("--config").arg(config).args(["--id", &id.to_string()]).args(more);
+    let output = command.stdin(Stdio::null()).output().unwrap();
+    let said = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap()).concat();
+    (output.status.code(), said)
+}
+
+/// Answers in the name of replica 0, and says that it is process `pid`, until the command has ended.
+fn pretend(
+    socket: UdpSocket,
+    config: &Path,
+    pid: u32,
+    command: impl FnOnce() -> (Option<i32>, String) + Send,
+) -> String {
+    let config = ClusterConfig::load(config).unwrap();
+    let origin =
+        Origin { group: config.group, config_hash: config.wire_hash(), sender: None, incarnation: 0 };
+    let group = Group::new(&config);
+    socket.set_read_timeout(Some(Duration::from_millis(10))).unwrap();
+    let (code, said) = std::thread::scope(|scope| {
+        let command = scope.spawn(command);
+        let mut buffer = [0; 2048];
+        while !command.is_finished() {
+            let (length, from) = match socket.recv_from(&mut buffer) {
+                Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => continue,
+                other => other.unwrap(),
+            };
+            let Some(Packet::StatusRequest { nonce, .. }) = group.parse(&buffer[..length]) else { continue };
+            let json = serde_json::json!({
+                "id": 0, "view": 0, "last_normal_view": 0, "role": "leader", "leader": 0, "last_op": 1, "commit": 1,
+                "applied": 1, "digest": "00000000000000000000000000000000", "log_first_op": 1, "log_bytes": 0, "keys": 0,
+                "client_sessions": 0, "counters": {}, "node": {"pid": pid},
+            });
+            let mut payload = Vec::new();
+            message::encode_status_reply(nonce, json.to_string().as_bytes(), &mut payload);
+            let header = origin.message(View(0), ReplicaSet::EMPTY, payload.len() as u16);
+            socket.send_to(&[header.as_bytes(), &payload].concat(), from).unwrap();
+        }
+        command.join().unwrap()
+    });
+    assert_eq!(code, Some(1), "{said}");
+    said
+}
+
+/// Somebody else's process.
+struct Bystander(Child);
+
+impl Bystander {
+    fn new() -> Self {
+        Self(Command::new("sleep").arg("600").spawn().unwrap())
+    }
+}
+
+impl Drop for Bystander {
+    fn drop(&mut self) {
+        let ended = self.0.try_wait();
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+        assert!(std::thread::panicking() || ended.unwrap().is_none(), "it was signalled");
+    }
+}
+
+/// Whoever waits for the moment has it, though one replica is silent; whoever asks how the group is hears of that one.
+#[test]
+fn of_five_one_may_be_stopped_while_another_is_away() {
+    let mut cluster = start(loopback(5));
+    cluster.client().unwrap().put(b"k", b"v").unwrap();
+    cluster.kill(4).unwrap();
+    let status = |more: &[&str]| {
+        let mut command = Command::new(program());
+        command.args(["client", "status"]).args(more).arg("--config").arg(cluster.config_path());
+        command.output().unwrap().status.code()
+    };
+    assert_eq!((status(&[]), status(&["--wait", "safe"])), (Some(1), Some(0)));
+}
+
+#[test]
+fn memory_that_nobody_else_has_is_not_stopped_but_by_force() {
+    let mut cluster = start(loopback(3));
+    let config = cluster.config_path();
+    cluster.client().unwrap().put(b"k", b"v").unwrap();
+    let (code, said) = stop(&config, 0, &[]);
+    assert_eq!((code, said.as_str()), (Some(0), "Replica 0 has stopped.\n"));
+    assert!(cluster.has_ended(0));
+    assert_eq!(cluster.client().unwrap().get(b"k").unwrap().as_deref(), Some(&b"v"[..]));
+
+    let (code, said) = stop(&config, 1, &[]);
+    assert_eq!(code, Some(1), "{said}");
+    assert!(
+        said.contains("would lose data, since replica 0 does not answer") && said.contains("--force"),
+        "{said}"
+    );
+    assert!(!cluster.has_ended(1));
+    let (code, said) = stop(&config, 1, &["--force"]);
+    assert_eq!(code, Some(0), "{said}");
+    assert!(cluster.has_ended(1) && said.contains("Nobody is served until replica 1 is back"), "{said}");
+
+    let (code, said) = stop(&config, 1, &[]);
+    assert!(code == Some(1) && said.contains("replica 1 does not answer at 127.0.0.1:"), "{said}");
+    let (code, said) = stop(&config, 3, &[]);
+    assert!(code == Some(1) && said.contains("names replicas 0 to 2"), "{said}");
+}
+
+/// Whether it ever goes on nobody can tell, so it is named at once and left alone. What it was asked before it does later.
+#[test]
+fn a_replica_that_hangs_is_not_waited_for() {
+    let mut cluster = start(loopback(3));
+    let (config, pid) = (cluster.config_path(), cluster.pid(0).unwrap());
+    signal(pid, libc::SIGSTOP);
+    for more in [&[][..], &["--force"]] {
+        let (code, said) = stop(&config, 0, more);
+        assert!(
+            code == Some(1) && said.contains("replica 0 does not answer") && said.contains("it hangs"),
+            "{said}"
+        );
+    }
+    signal(pid, libc::SIGTERM);
+    signal(pid, libc::SIGCONT);
+    wait_for("its end", || cluster.has_ended(0).then_some(()));
+}
+
+/// Another one may leave at the same time.
+#[test]
+fn a_stop_that_would_lose_data_is_taken_back() {
+    let mut cluster = start(loopback(3));
+    cluster.client().unwrap().put(b"k", b"v").unwrap();
+    cluster.kill(0).unwrap();
+    let pid = cluster.pid(1).unwrap();
+    signal(pid, libc::SIGTERM);
+    let says = |cluster: &Cluster, what: &str| cluster.log_tail(1).unwrap().contains(what).then_some(());
+    wait_for("the reason", || says(&cluster, "still needed, since replica 0 does not answer"));
+    signal(pid, libc::SIGURG);
+    wait_for("the end of that", || says(&cluster, "not stopping"));
+    cluster.restart(0).unwrap();
+    cluster.await_ready(PATIENCE, &Stop::default()).unwrap();
+    assert_eq!(cluster.client().unwrap().get(b"k").unwrap().as_deref(), Some(&b"v"[..]));
+    assert_eq!(stop(&cluster.config_path(), 1, &[]).0, Some(0));
+}
+
+#[test]
+fn of_two_that_are_stopped_at_once_one_stays() {
+    let mut cluster = start(loopback(3));
+    let config = cluster.config_path();
+    cluster.client().unwrap().put(b"k", b"v").unwrap();
+    for _ in 0..by_tier(1, 3) {
+        let said = std::thread::scope(|scope| {
+            [1, 2]
+                .map(|id| {
+                    scope.spawn({
+                        let config = &config;
+                        move || stop(config, id, &[])
+                    })
+                })
+                .map(|s| s.join().unwrap())
+        });
+        let stopped = said.iter().filter(|(code, _)| *code == Some(0)).count();
+        assert_eq!(stopped, 1, "{said:?}");
+        assert_eq!(cluster.client().unwrap().get(b"k").unwrap().as_deref(), Some(&b"v"[..]));
+        let gone = if said[0].0 == Some(0) { 1 } else { 2 };
+        assert!(cluster.has_ended(gone));
+        // It is over, and has to be known to be.
+        cluster.kill(gone).unwrap();
+        cluster.restart(gone).unwrap();
+        cluster.await_ready(PATIENCE, &Stop::default()).unwrap();
+    }
+}
+
+#[test]
+fn what_is_on_disk_is_not_lost_by_any_stop() {
+    let mut spec = loopback(3);
+    spec.durability = Durability::Disk;
+    let mut cluster = start(spec);
+    for (id, waits) in [(2, false), (1, true), (0, true)] {
+        let (code, said) = stop(&cluster.config_path(), id, &[]);
+        assert_eq!((code, said.contains("Nobody is served")), (Some(0), waits), "{said}");
+        assert!(cluster.has_ended(id));
+    }
+}
+
+/// As if the replica ran on another host, or its number had been given away.
+#[test]
+fn a_process_without_the_address_is_left_alone() {
+    let temp = tempfile::tempdir().unwrap();
+    let config = temp.path().join("cluster.toml");
+    let socket = || {
+        let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+        ClusterConfig::new(1, vec![socket.local_addr().unwrap()]).save(&config).unwrap();
+        socket
+    };
+    let bystander = Bystander::new();
+    let said = pretend(socket(), &config, bystander.0.id(), || stop(&config, 0, &["--force"]));
+    assert!(said.contains("does not run here") && said.contains("on the replica's host"), "{said}");
+    let said = pretend(socket(), &config, u32::MAX, || stop(&config, 0, &["--force"]));
+    assert!(said.contains("does not run here"), "{said}");
+    // This process has the address, and is a program of its own.
+    let said = pretend(socket(), &config, std::process::id(), || stop(&config, 0, &["--force"]));
+    assert!(said.contains("no `paxos-demo replica`"), "{said}");
+}
+
+#[test]
+fn a_replica_with_the_same_address_in_another_network_is_left_alone() {
+    if !privileged("a_replica_with_the_same_address_in_another_network_is_left_alone") {
+        return;
+    }
+    let mut spec = loopback(3);
+    spec.loopback = false;
+    let mut cluster = start(spec);
+    let config = cluster.config_path();
+    let fabric = Fabric::new(FabricConfig { hosts: 2, ..FabricConfig::default() }).unwrap();
+    let host = fabric.host(0).netns();
+    let socket = host.run(|| UdpSocket::bind(cluster.config().replicas[0])).unwrap().unwrap();
+    let pid = cluster.pid(0).unwrap();
+    let outside = fabric.host(1).netns().path();
+    let said = pretend(socket, &config, pid, || {
+        stop(&config, 0, &["--force", "--netns", outside.to_str().unwrap()])
+    });
+    assert!(said.contains("does not run here") && alive(pid), "{said}");
+
+    let own = cluster.client_netns().unwrap();
+    let (code, said) = stop(&config, 0, &["--netns", own.to_str().unwrap()]);
+    assert_eq!(code, Some(0), "{said}");
+    assert!(cluster.has_ended(0));
+}
+
+/// Or a client that asks another replica again would have it done twice.
+#[test]
+fn what_a_redis_client_gets_no_answer_to_was_not_executed() {
+    let mut spec = loopback(3);
+    spec.resp_port = Some(crate::common::free_ports(3));
+    let mut cluster = start(spec);
+    let mut client = cluster.client().unwrap();
+    for id in [1, 0, 2, 1] {
+        let address = cluster.resp_address(id).expect("asked for");
+        let keys: Vec<String> =
+            (0..8).map(|number| format!("{}-{number}", cluster.pid(id).unwrap())).collect();
+        let count = |key: &String| {
+            let (mut stream, mut line, mut answered) =
+                (BufReader::new(TcpStream::connect(address).unwrap()), String::new(), 0);
+            let incr = crate::common::request(&[b"INCR", key.as_bytes()]);
+            while stream.get_mut().write_all(&incr).is_ok()
+                && stream.read_line(&mut line).is_ok_and(|bytes| bytes > 0)
+            {
+                answered += 1;
+                assert_eq!(std::mem::take(&mut line), format!(":{answered}\r\n"));
+            }
+            answered
+        };
+        let answered = std::thread::scope(|scope| {
+            let clients: Vec<_> = keys.iter().map(|key| scope.spawn(|| count(key))).collect();
+            keys.iter().for_each(|key| drop(wait_for("a count", || client.get(key.as_bytes()).unwrap())));
+            cluster.leave(id);
+            clients.into_iter().map(|client| client.join().unwrap()).collect::<Vec<u64>>()
+        });
+        for (key, answered) in keys.iter().zip(answered) {
+            assert_eq!(
+                client.get(key.as_bytes()).unwrap(),
+                Some(answered.to_string().into_bytes()),
+                "replica {id}"
+            );
+        }
+        cluster.restart(id).unwrap();
+        cluster.await_ready(PATIENCE, &Stop::default()).unwrap();
+    }
+}

@@ -1,0 +1,342 @@
+//! Data directories that earlier releases wrote: today's program opens them, and all that was in them is
+//! there. `old_data/README.md` says what they are and how they were made.
+
+use std::collections::BTreeMap;
+use std::net::{SocketAddr, TcpListener};
+use std::path::{Path, PathBuf};
+use std::process::Command as Program;
+use std::time::{Duration, Instant};
+
+use crate::common::{PATIENCE, Redis, wait_for};
+use electrode::types::{OpNumber, ReplicaId, View};
+use electrode_replica::Membership;
+use paxos_demo::batch;
+use paxos_demo::client::{Client, open_socket};
+use paxos_demo::cluster::process::ReplicaProcess;
+use paxos_demo::config::{ClusterConfig, Durability};
+use paxos_demo::node::NodeStatus;
+use paxos_demo::replica::CLIENT_SESSIONS_MAX;
+use paxos_demo::service::Service;
+use paxos_demo::session::{Group, Session, Step};
+use paxos_demo::state_machine::{Command, Outcome};
+use paxos_demo::status::RoleName;
+use paxos_demo::storage::{self, Opened};
+use serde::{Deserialize, Serialize};
+use tempfile::TempDir;
+
+/// A session that asked once, and what it asked. The answer was 5; the number grew since.
+const SESSION: u64 = 0x01d5_e551_0000_0001;
+const ASKED: Command<'_> = Command::IncrBy { key: b"counter", delta: 5 };
+
+/// What was noted when the directories were written.
+#[derive(Debug, Deserialize, Serialize)]
+struct Written {
+    /// Last op, applied by all replicas.
+    op: u64,
+    /// Digest after it.
+    digest: String,
+    /// View and incarnation of each replica.
+    view: u64,
+    incarnations: Vec<u32>,
+    /// Every key. `expires` does so in the year 2100, the others never.
+    keys: BTreeMap<String, String>,
+}
+
+fn old_data(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/old_data").join(name)
+}
+
+fn copy_files(from: &Path, to: &Path) {
+    std::fs::create_dir_all(to).unwrap();
+    for file in std::fs::read_dir(from).unwrap().map(Result::unwrap) {
+        if file.file_type().unwrap().is_file() {
+            std::fs::copy(file.path(), to.join(file.file_name())).unwrap();
+        }
+    }
+}
+
+/// A group on the addresses that its data names: loopback addresses that nobody else uses, and one test at a time.
+struct Site {
+    config: ClusterConfig,
+    // Dropped in this order: processes end before their directories go, and before others have the addresses.
+    replicas: Vec<ReplicaProcess>,
+    dir: TempDir,
+    program: PathBuf,
+    _turn: TcpListener,
+}
+
+impl Site {
+    /// A copy of what is in `from`.
+    fn copy(from: &Path) -> Self {
+        let turn = wait_for("the addresses", || TcpListener::bind("127.83.19.100:7411").ok());
+        let dir = tempfile::tempdir().unwrap();
+        copy_files(from, dir.path());
+        for replica in ["r0", "r1", "r2", "r3"].iter().filter(|replica| from.join(replica).exists()) {
+            copy_files(&from.join(replica), &dir.path().join(replica));
+        }
+        let config = ClusterConfig::load(&dir.path().join("cluster.toml")).unwrap();
+        Self { config, replicas: Vec::new(), dir, program: crate::common::program(), _turn: turn }
+    }
+
+    fn data(&self, id: usize) -> PathBuf {
+        self.dir.path().join(format!("r{id}"))
+    }
+
+    fn open(&self, id: usize) -> Opened {
+        let (mode, hash) = (self.config.durability, self.config.config_hash());
+        storage::open(&self.data(id), mode, ReplicaId(id as u8), hash, false)
+            .unwrap_or_else(|error| panic!("replica {id}: {error}"))
+    }
+
+    fn membership(&self) -> Membership {
+        Membership::connect(&self.config).unwrap()
+    }
+
+    fn resp(&self, id: usize) -> SocketAddr {
+        (self.config.replicas[id].ip(), 7412).into()
+    }
+
+    fn replica(&self, id: usize, options: &[&str]) -> ReplicaProcess {
+        let mut program = Program::new(&self.program);
+        program.args(["replica", "--backend", "udp", "--id", &id.to_string(), "--config"]);
+        program.arg(self.dir.path().join("cluster.toml")).arg("--data-dir").arg(self.data(id));
+        program.arg("--resp").arg(self.resp(id).to_string()).args(options);
+        ReplicaProcess::spawn(program, &self.dir.path().join(format!("r{id}.log"))).unwrap()
+    }
+
+    fn start(&mut self, options: &[&str]) {
+        self.replicas = (0..self.config.replicas.len()).map(|id| self.replica(id, options)).collect();
+    }
+
+    /// What all say once one leads, the others follow, and all have applied the same.
+    fn settled(&mut self) -> Vec<NodeStatus> {
+        let mut client = Client::open(Group::new(&self.config)).unwrap();
+        wait_for("a group that agrees", || {
+            for replica in &mut self.replicas {
+                let ended = replica.exited().unwrap();
+                assert!(ended.is_none(), "a replica ended: {}", replica.log_tail());
+            }
+            let all = client.statuses(Duration::from_secs(1)).unwrap();
+            let all: Vec<_> = all.into_iter().collect::<Option<_>>()?;
+            let first = all[0].replica.clone();
+            let agrees = |NodeStatus { replica, .. }: &NodeStatus| {
+                let role = if replica.id == first.leader { RoleName::Leader } else { RoleName::Follower };
+                (replica.role, replica.view, replica.digest) == (role, first.view, first.digest)
+                    && replica.applied == replica.last_op
+            };
+            all.iter().all(agrees).then_some(all)
+        })
+    }
+}
+
+/// The first request of [`SESSION`], sent anew.
+fn ask_again(group: &Group) -> i64 {
+    let socket = open_socket(group).unwrap();
+    socket.set_read_timeout(Some(Duration::from_millis(20))).unwrap();
+    let (mut command, mut datagram) = (Vec::new(), [0; 2048]);
+    ASKED.encode(&mut command).unwrap();
+    let group = group.clone().with_timeout(PATIENCE);
+    let mut session = Session::with_id(SESSION, 0);
+    session.begin(&group, &command, Instant::now());
+    let mut step = Step::Send;
+    loop {
+        match step {
+            Step::Send => {
+                let target = group.members()[session.target()];
+                session.packets().for_each(|packet| drop(socket.send_to(packet, target)));
+            }
+            Step::Failed(error) => panic!("{error}"),
+            Step::Wait(_) | Step::Done => {}
+        }
+        step = session.on_time(&group, Instant::now());
+        let Ok(length) = socket.recv(&mut datagram) else { continue };
+        let Some(packet) = group.parse(&datagram[..length]) else { continue };
+        step = session.on_packet(&group, &packet, Instant::now());
+        if step == Step::Done {
+            let Ok(Outcome::Integer(number)) = Outcome::parse(session.result(&packet)) else { panic!() };
+            return number;
+        }
+    }
+}
+
+/// The state up to `upto`, of snapshot and log, and the last op in it.
+fn replay(opened: &Opened, upto: OpNumber) -> (Service, OpNumber) {
+    let (mut service, mut applied) = match &opened.snapshot {
+        Some((op, bytes)) => {
+            let (service, restored) = Service::restore(bytes, CLIENT_SESSIONS_MAX).unwrap();
+            assert_eq!(restored, *op);
+            (service, restored)
+        }
+        None => (Service::new(CLIENT_SESSIONS_MAX), OpNumber(0)),
+    };
+    for entry in &opened.log {
+        let (time_ms, requests) = batch::open(&entry.payload).unwrap();
+        for (op, request) in (entry.first.0..).map(OpNumber).zip(requests) {
+            if applied < op && op <= upto {
+                let _ = service.apply(op, time_ms, request.unwrap());
+                applied = op;
+            }
+        }
+    }
+    (service, applied)
+}
+
+fn written(name: &str) -> Written {
+    toml::from_str(&std::fs::read_to_string(old_data(name).join("written.toml")).unwrap()).unwrap()
+}
+
+#[test]
+fn a_group_goes_on_with_its_old_data() {
+    resume("a601d3f/disk");
+}
+
+#[test]
+fn a_changed_membership_survives_the_upgrade() {
+    let mut site = resume("f95738f/disk");
+    let members = site.membership().list().unwrap();
+    assert_eq!(members.iter().map(|member| member.votes).collect::<Vec<_>>(), [true, true, false, true]);
+    // Replicas 0 and 3 are a quorum of the stored voters, but not of the voters in cluster.toml.
+    site.replicas[1..3].iter_mut().for_each(|replica| replica.kill().unwrap());
+    let mut client = Client::open(Group::new(&site.config).with_timeout(PATIENCE)).unwrap();
+    client.put(b"after", b"upgrade").unwrap();
+}
+
+/// Starts a group from a copy of stored directories, and checks its keys, expiry times and client table.
+fn resume(name: &str) -> Site {
+    let written = written(name);
+    let mut site = Site::copy(&old_data(name));
+    site.start(&[]);
+    let statuses = site.settled();
+    for (status, incarnation) in statuses.iter().zip(&written.incarnations) {
+        assert!(status.node.incarnation > *incarnation, "this is another life");
+        assert!(status.replica.view > View(written.view), "a leader does not go on in its old view");
+        assert!(status.replica.applied >= OpNumber(written.op));
+        assert_eq!(
+            status.replica.digest.to_string()[16..],
+            written.digest[16..],
+            "the contents are the same"
+        );
+    }
+
+    let mut redis = Redis::connect(site.resp(1));
+    assert_eq!(redis.call(&["DBSIZE"]), format!(":{}", written.keys.len()));
+    for (key, value) in &written.keys {
+        assert_eq!(redis.call(&["GET", key]), *value, "{key}");
+        let ttl: i64 = redis.call(&["PTTL", key])[1..].parse().unwrap();
+        let has_deadline = key == "expires";
+        assert!(if has_deadline { ttl > 0 } else { ttl == -1 }, "{key} has {ttl} ms left");
+    }
+
+    let group = Group::new(&site.config);
+    assert_eq!(ask_again(&group), 5, "a request that was answered is not executed again");
+    assert_eq!(redis.call(&["INCRBY", "counter", "1"]), ":13");
+    site
+}
+
+#[test]
+fn snapshot_and_log_give_the_old_state() {
+    ["a601d3f/disk", "f95738f/disk"].into_iter().for_each(check_replay);
+}
+
+fn check_replay(name: &str) {
+    let written = written(name);
+    let site = Site::copy(&old_data(name));
+    for id in 0..site.config.replicas.len() {
+        let opened = site.open(id);
+        assert!(opened.warnings.is_empty() && !opened.first_life, "{:?}", opened.warnings);
+        let (service, applied) = replay(&opened, OpNumber(written.op));
+        assert_eq!((applied, service.digest().to_string()), (OpNumber(written.op), written.digest.clone()));
+        let (of_snapshot, _) = opened.snapshot.expect("there is a snapshot");
+        assert!(OpNumber(0) < of_snapshot && of_snapshot < applied, "some of it is in the log alone");
+        assert_eq!(service.keys(), written.keys.len());
+    }
+}
+
+#[test]
+fn a_replica_of_mode_memory_remembers_its_view() {
+    let mut site = Site::copy(&old_data("a601d3f/memory"));
+    assert_eq!(site.config.durability, Durability::Memory);
+    for id in 0..3 {
+        let persisted = site.open(id).persisted;
+        assert!(persisted.id == ReplicaId(id as u8) && persisted.view > View(0));
+        assert!(persisted.born > 0 && persisted.incarnation > persisted.born);
+        assert_eq!(persisted.met.iter().filter(|born| **born > 0).count(), 2, "it met the others");
+    }
+    // All of them lost their logs at once. Who takes these lives for first ones begins with nothing and says nothing.
+    site.start(&["--bootstrap"]);
+    let said = wait_for("the end of a group without memory", || {
+        let mut replicas = site.replicas.iter_mut();
+        replicas.find_map(|replica| replica.exited().unwrap().map(|_| replica.log_tail()))
+    });
+    assert!(said.contains("the state is lost"), "{said}");
+}
+
+#[test]
+#[ignore = "records the data of a release: see old_data/README.md"]
+fn write_data() {
+    let to = PathBuf::from(std::env::var_os("OLD_DATA_TO").expect("OLD_DATA_TO says where to")).join("disk");
+    let members: Vec<SocketAddr> = (1..=4).map(|host| ([127, 83, 19, host], 7411).into()).collect();
+    std::fs::create_dir_all(&to).unwrap();
+    ClusterConfig { durability: Durability::Disk, observers: 1, ..ClusterConfig::new(83, members) }
+        .save(&to.join("cluster.toml"))
+        .unwrap();
+    let mut site = Site::copy(&to);
+    site.program = std::env::var_os("ELECTRODE_OLD_PROGRAM").map_or(site.program, PathBuf::from);
+    site.start(&["--bootstrap"]);
+    site.settled();
+    // One membership change goes into the snapshot, and one into the log after it.
+    site.membership().add(3).unwrap();
+    fill(&site);
+    site.settled();
+    site.replicas.clear();
+    take_snapshots(&site);
+    site.start(&[]);
+    site.settled();
+    site.membership().remove(2).unwrap();
+    note(&mut site, &to);
+    wait_for("the sync watermarks", || {
+        (0..4).all(|id| site.data(id).join("synced.json").exists()).then_some(())
+    });
+    site.replicas.clear();
+    (0..4).for_each(|id| copy_files(&site.data(id), &to.join(format!("r{id}"))));
+}
+
+/// Writes what is to be in the snapshot.
+fn fill(site: &Site) {
+    let mut redis = Redis::connect(site.resp(0));
+    assert_eq!(ask_again(&Group::new(&site.config)), 5);
+    assert_eq!(redis.call(&["INCRBY", "counter", "6"]), ":11");
+    assert_eq!(redis.call(&["MSET", "early", "bird", "empty", "", "key with blanks", "1 2"]), "+OK");
+}
+
+/// A snapshot in the place of the log so far. A replica does it once there are 64 MiB, which is much for a test's data.
+fn take_snapshots(site: &Site) {
+    for id in 0..site.config.replicas.len() {
+        let mut opened = site.open(id);
+        let (service, op) = replay(&opened, OpNumber(u64::MAX));
+        let snapshot = (op, service.snapshot(op).encode());
+        opened.storage.install(opened.persisted.last_normal_view, op, Some(snapshot), &[]).unwrap();
+    }
+}
+
+/// Writes what is to be in the log alone, and notes all that there is.
+fn note(site: &mut Site, to: &Path) {
+    site.settled();
+    let mut redis = Redis::connect(site.resp(0));
+    let long: String = (0..1000).map(|number| format!("{number} ")).collect();
+    assert_eq!(redis.call(&["SET", "long", &long]), "+OK");
+    assert_eq!(redis.call(&["APPEND", "early", " and worm"]), ":13");
+    assert_eq!(redis.call(&["INCR", "counter"]), ":12");
+    assert_eq!(redis.call(&["SET", "expires", "in 2100", "PXAT", "4102444800000"]), "+OK");
+    let keys = ["counter", "early", "empty", "expires", "key with blanks", "long"];
+    let keys: BTreeMap<_, _> = keys.map(|key| (key.to_owned(), redis.call(&["GET", key]))).into();
+    let statuses = site.settled();
+    let written = Written {
+        op: statuses[0].replica.applied.0,
+        digest: statuses[0].replica.digest.to_string(),
+        view: statuses[0].replica.view.0,
+        incarnations: statuses.iter().map(|status| status.node.incarnation).collect(),
+        keys,
+    };
+    std::fs::write(to.join("written.toml"), toml::to_string(&written).unwrap()).unwrap();
+}

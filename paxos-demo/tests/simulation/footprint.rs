@@ -1,0 +1,62 @@
+//! What the store says that it takes is near the truth: by that it is bounded.
+
+use electrode_replica::StateMachine;
+use electrode_testkit::isolated;
+use paxos_demo::state_machine::KvStore;
+
+/// That of the program.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+/// Resident memory of this process.
+fn resident() -> f64 {
+    let text = std::fs::read_to_string("/proc/self/status").unwrap();
+    let line = text.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();
+    line.trim().strip_suffix(" kB").unwrap().parse::<f64>().unwrap() * 1024.0
+}
+
+#[test]
+fn a_store_knows_what_it_takes() {
+    if !isolated() {
+        return;
+    }
+    // Huge pages would make it grow in steps of 2 MiB.
+    rustix::thread::disable_transparent_huge_pages(true).unwrap();
+    // All are kept: what one gave back would be the next one's.
+    // The first one fills the pages that the allocator has taken already.
+    let mut stores = vec![KvStore::default()];
+    (0..100_000_u64).for_each(|key| stores[0].set(&key.to_le_bytes(), b"", None));
+    for (pairs, value_bytes, expire) in [
+        (50_000, 10, false),
+        (100_000, 10, false),
+        (300_000, 10, false),
+        (700_000, 10, false),
+        (200_000, 10, true),
+        (100_000, 100, false),
+        (50_000, 1000, false),
+        (2000, 100_000, false),
+        (200, 1 << 20, false),
+    ] {
+        if pairs > 200_000 && !electrode_testkit::is_full_tier() {
+            continue;
+        }
+        let before = resident();
+        let mut store = KvStore::default();
+        for key in 0..pairs {
+            let deadline_ms = expire.then_some(1000 + key);
+            store.set(format!("key:{key:08}").as_bytes(), &vec![7; value_bytes], deadline_ms);
+        }
+        let (said, taken) = (store.stats().bytes.unwrap() as f64, resident() - before);
+        let ratio = said / taken;
+        println!("{pairs} pairs of {value_bytes} bytes: {said} said, {taken} taken, {ratio:.2}");
+        assert!(
+            (0.75..1.25).contains(&ratio),
+            "{pairs} pairs of {value_bytes} bytes: {said} said, {taken} taken"
+        );
+        if value_bytes <= 100 && !expire {
+            let beside = taken / pairs as f64 - (12 + value_bytes) as f64;
+            assert!(beside <= 150.0, "{pairs} pairs of {value_bytes} bytes: {beside} beside each");
+        }
+        stores.push(store);
+    }
+}

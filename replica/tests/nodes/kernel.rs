@@ -1,0 +1,72 @@
+//! Nodes on virtual hosts, where the kernel does its part.
+
+use std::collections::BTreeMap;
+
+use electrode::config::Backend;
+use electrode::fabric::{Fabric, FabricConfig, LinkFaults};
+use electrode_replica::node::key_file::edit::{self, Step};
+use electrode_replica::{App, At, Group, Node};
+use serde::{Deserialize, Serialize};
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Visits(BTreeMap<String, u64>);
+
+impl App for Visits {
+    type Command = String;
+    type Query = String;
+    type Answer = u64;
+
+    fn apply(&mut self, page: String, _: At) -> u64 {
+        let seen = self.0.entry(page).or_default();
+        *seen += 1;
+        *seen
+    }
+
+    fn read(&self, page: String) -> u64 {
+        self.0.get(&page).copied().unwrap_or(0)
+    }
+}
+
+/// With keys, with one packet in twenty lost, from every member, and with the leader dropped on the way.
+#[test]
+fn every_write_is_applied_once_whatever_the_network_does() {
+    if !crate::privileged::privileged("every_write_is_applied_once_whatever_the_network_does") {
+        return;
+    }
+    let fabric = Fabric::new(FabricConfig { hosts: 3, ..FabricConfig::default() }).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let keys = directory.path().join("keys.toml");
+    edit::take(&keys, Step::New).unwrap();
+    let mut group = Group::new(1, fabric.hosts().iter().map(|host| (host.addr(), 7100).into()).collect());
+    group.key_file = Some(keys.clone());
+    let (told, heard) = std::sync::mpsc::channel();
+    let mut nodes: Vec<Node<Visits>> = (0..3)
+        .map(|id| {
+            let told = told.clone();
+            let builder = Node::builder(group.clone(), id)
+                .endpoint(|config| config.backend = Backend::Ebpf)
+                .notices(move |notice| told.send(format!("{notice:?}")).unwrap_or_default());
+            fabric.host(id.into()).netns().run(|| builder.start()).unwrap().unwrap()
+        })
+        .collect();
+    assert!(nodes.iter().all(|node| node.choice().backend == "ebpf"));
+    let faults = fabric.faults().unwrap();
+    faults.set_all(&LinkFaults { loss: 0.05, ..LinkFaults::default() }).unwrap();
+    for n in 1..=300 {
+        let turn = n % nodes.len();
+        assert_eq!(nodes[turn].write("home".into()).wait(), Ok(n as u64));
+        if n == 150 {
+            let leader = nodes[0].status().leader;
+            nodes.retain(|node| Some(node.status().id) != leader);
+        }
+    }
+    assert!(nodes.iter().all(|node| node.read("home".into()).wait() == Ok(300)));
+
+    // A second key, which every member takes while it runs.
+    edit::take(&keys, Step::Add).unwrap();
+    nodes.iter().for_each(Node::renew_keys);
+    for _ in &nodes {
+        while !heard.recv_timeout(std::time::Duration::from_secs(60)).unwrap().contains("accepts 1 and 2") {}
+    }
+    assert_eq!(nodes[1].write("home".into()).wait(), Ok(301));
+}

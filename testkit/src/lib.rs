@@ -1,0 +1,90 @@
+//! Test tiers, skips and process isolation for the tests of this workspace. See `CONTRIBUTING.md`.
+
+use std::env;
+use std::fmt::Display;
+use std::fs::OpenOptions;
+use std::io::Write;
+use std::process::{Command, Stdio};
+
+/// Set to 1 by `scripts/test --full`.
+const FULL: &str = "ELECTRODE_TEST_FULL";
+/// Set to 1 where a skipped test must fail.
+const REQUIRE: &str = "ELECTRODE_REQUIRE_EBPF";
+/// A file that collects the skips, because cargo-nextest hides the output of tests that pass.
+const SKIP_LOG: &str = "ELECTRODE_TEST_SKIP_LOG";
+/// Set to 1 in the child that [`isolated`] starts.
+const ISOLATED: &str = "ELECTRODE_TEST_ISOLATED";
+
+fn is_set(variable: &str) -> bool {
+    env::var_os(variable).is_some_and(|value| value == "1")
+}
+
+/// Whether the tests run at the sizes of the full tier.
+pub fn is_full_tier() -> bool {
+    is_set(FULL)
+}
+
+/// Chooses a size, such as a number of seeds or a duration, for the current tier.
+pub fn by_tier<T>(default: T, full: T) -> T {
+    if is_full_tier() { full } else { default }
+}
+
+/// Reports that this machine cannot run `test`.
+///
+/// # Panics
+///
+/// If `ELECTRODE_REQUIRE_EBPF=1` forbids skips.
+pub fn skip(test: &str, reason: impl Display) {
+    assert!(!is_set(REQUIRE), "{test} must not be skipped ({REQUIRE}=1): {reason}");
+    let line = format!("SKIPPED {test}: {reason}\n");
+    let written = match env::var_os(SKIP_LOG) {
+        Some(path) => {
+            OpenOptions::new().append(true).open(path).and_then(|mut log| log.write_all(line.as_bytes()))
+        }
+        // The test harness would capture `eprintln!`.
+        None => std::io::stderr().write_all(line.as_bytes()),
+    };
+    written.expect("cannot report the skip");
+}
+
+/// The full name of the calling test, which the harness gives to the test's thread.
+fn test_name() -> String {
+    std::thread::current().name().expect("not called from the test's own thread").to_owned()
+}
+
+/// Arguments that make this test binary run only `test`, even if it is ignored.
+pub fn only(test: &str) -> [String; 4] {
+    ["--exact", test, "--include-ignored", "--nocapture"].map(str::to_owned)
+}
+
+/// Gives the calling test a process of its own. Begin the test with `if !isolated() { return; }`.
+///
+/// A test needs this if it counts the threads, descriptors, children or memory of its process. It also needs it if a
+/// descriptor must be closed at once: a child that another test forks holds a copy until it calls `exec`.
+///
+/// cargo-nextest isolates every test, so this returns true. Under `cargo test` it runs the test in a child process and
+/// returns false.
+///
+/// # Panics
+///
+/// If the test fails in the child.
+#[must_use]
+pub fn isolated() -> bool {
+    if is_set(ISOLATED)
+        || env::var_os("NEXTEST_EXECUTION_MODE").is_some_and(|mode| mode == "process-per-test")
+    {
+        return true;
+    }
+    let child = Command::new(env::current_exe().expect("cannot find the test binary"))
+        .args(only(&test_name()))
+        .env(ISOLATED, "1")
+        .stderr(Stdio::inherit())
+        .output()
+        .expect("cannot start the test binary");
+    let output = String::from_utf8_lossy(&child.stdout);
+    assert!(
+        child.status.success() && output.contains("ok. 1 passed"),
+        "failed in its own process:\n{output}"
+    );
+    false
+}
