@@ -231,6 +231,10 @@ pub struct Image {
     pub(crate) write: Arc<WriteImage>,
 }
 
+// Released types that hold an image are unwind safe. Writing an image does not change it.
+impl std::panic::UnwindSafe for Image {}
+impl std::panic::RefUnwindSafe for Image {}
+
 impl Image {
     /// `write` gives the bytes, the same ones whenever it is called; `version` is that of their layout.
     pub fn new(
@@ -313,6 +317,10 @@ impl StateMachine for Box<dyn StateMachine> {
 
 /// Makes machines as they are before the first op.
 pub struct Maker<M>(Arc<dyn Fn() -> M + Send + Sync>);
+
+// `Replica` was released as unwind safe. Each call makes a new state machine.
+impl<M> std::panic::UnwindSafe for Maker<M> {}
+impl<M> std::panic::RefUnwindSafe for Maker<M> {}
 
 impl<M> Maker<M> {
     /// Calls `make` for the first machine and for each one that takes over a snapshot.

@@ -68,6 +68,10 @@ pub struct Remote {
     permit: Option<OwnedSemaphorePermit>,
 }
 
+// Released as unwind safe. The timer and the local transport would remove these auto traits.
+impl std::panic::UnwindSafe for Remote {}
+impl std::panic::RefUnwindSafe for Remote {}
+
 impl Remote {
     /// Opens a socket in the namespace of the calling thread.
     pub async fn open(group: Arc<Group>, target: usize, room: Room) -> io::Result<Self> {
