@@ -1,0 +1,28 @@
+# shellcheck shell=bash disable=SC2034 # the scripts that source this file use its variables
+# The released commits, and a directory in which to build them.
+
+releases=(a601d3f f95738f)
+release_dir=$(realpath -m "${CARGO_TARGET_DIR:-target}/releases")
+
+# resolve_commit NAME: prints the full hash.
+resolve_commit() {
+    git rev-parse --verify --quiet "$1^{commit}" || {
+        echo "error: there is no commit $1 here; in a shallow clone, run git fetch --unshallow" >&2
+        return 2
+    }
+}
+
+# cargo_at COMMIT ARGUMENT...: runs Cargo on that commit's sources. All commits share their compiled dependencies.
+cargo_at() {
+    rm -rf "$release_dir/source"
+    mkdir -p "$release_dir/source"
+    # Fresh modification times tell Cargo that these are other sources.
+    git archive "$1" | tar -x --touch -C "$release_dir/source"
+    shift
+    (
+        cd "$release_dir/source" || exit
+        # Old manifests lack today's settings for a quick build.
+        export CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=false CARGO_PROFILE_DEV_LTO=off CARGO_PROFILE_DEV_CODEGEN_UNITS=4
+        CARGO_TARGET_DIR=$release_dir/target cargo --locked "$@"
+    )
+}
