@@ -22,6 +22,7 @@ mod plot;
 pub mod privileges;
 mod proof;
 pub(crate) mod reach;
+mod recover;
 mod rejoin;
 mod reload;
 mod replica;
@@ -82,6 +83,28 @@ pub struct Cli {
     /// What to do.
     #[command(subcommand)]
     pub command: Command,
+}
+
+/// Multi-Paxos (Viewstamped Replication) over Electrode: reference replica, demo and benchmark.
+// `Command` is exhaustive and released, so later subcommands are added here.
+#[derive(Debug, Parser)]
+#[command(name = "paxos-demo", version, arg_required_else_help = true)]
+enum Program {
+    #[command(flatten)]
+    Released(Box<Command>),
+    /// Resume a group from its best log, after a majority has lost power (durability `process`), log entries or disks.
+    ///
+    /// Start the replicas first, then run this on the host of one of them. It works for any state machine, prints which writes may be
+    /// missing, and changes nothing in a group that needs no recovery.
+    Recover(recover::RecoverArgs),
+}
+
+/// Parses the arguments of this process, runs the subcommand and returns the exit code.
+pub fn main() -> u8 {
+    match Program::parse() {
+        Program::Released(command) => commands::run_and_say(*command),
+        Program::Recover(args) => commands::exit_code(recover::recover(&args).map(|()| EXIT_DONE), None),
+    }
 }
 
 /// The subcommands.

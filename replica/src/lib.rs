@@ -28,7 +28,7 @@ pub mod testing;
 pub mod wire;
 
 pub use app::{App, Typed, pack, unpack};
-pub use client::membership::Membership;
+pub use client::membership::{Membership, Recovery, RecoveryError};
 pub use client::{Call, Client, RawClient, Reason, Ticket, WriteError};
 pub use electrode::Choice;
 pub use machine::{

@@ -111,6 +111,7 @@ fn name(number: u8) -> String {
     match number {
         0..64 => whole(number),
         64..128 => format!("{}.new", whole(number - 64)),
+        128 => "watermark".to_owned(),
         _ => format!("note-{number}"),
     }
 }

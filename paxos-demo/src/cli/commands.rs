@@ -89,7 +89,12 @@ pub(super) fn system(action: &'static str) -> impl FnOnce(io::Error) -> CommandE
 /// [`run`], and says why it failed.
 pub fn run_and_say(command: Command) -> u8 {
     let log = if let Command::Replica(args) = &command { Some(args.log) } else { None };
-    match run(command) {
+    exit_code(run(command), log)
+}
+
+/// Prints the error, if there is one, and returns the exit code.
+pub(super) fn exit_code(result: Result<u8, impl std::error::Error>, log: Option<log::LogFormat>) -> u8 {
+    match result {
         Ok(EXIT_DONE) if crate::is_output_lost() => {
             eprintln!("error: not all of the output could be written");
             EXIT_FAILED

@@ -53,26 +53,9 @@ pub(super) fn rescue(
     // One without a log is refused by its mode.
     let durability =
         if config.durability == Durability::Memory { Durability::Disk } else { config.durability };
-    let config_hash = config.config_hash();
-    let opened = match kernel_logs {
-        Some(logs) if durability == Durability::Process => {
-            storage::open_beside(data_dir, logs, id, config_hash, false)
-        }
-        _ => storage::open(data_dir, durability, id, config_hash, false),
-    };
-    let (snapshot, log) = match opened {
-        Ok(opened) => {
-            opened.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
-            (opened.snapshot, opened.log)
-        }
-        Err(damage @ StorageError::Damaged { .. }) => {
-            let left = storage::salvage(data_dir, id, config_hash)?;
-            eprintln!("warning: {damage}");
-            eprintln!("warning: the backup has what was written before that, and nothing of what came later");
-            left
-        }
-        Err(error) => return Err(error.into()),
-    };
+    let storage::Contents { snapshot, log, warnings, .. } =
+        storage::read(data_dir, kernel_logs, durability, id, config.config_hash())?;
+    warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
     let (mut service, mut op) = match &snapshot {
         Some((_, bytes)) => Service::<KvStore>::restore(bytes, CLIENT_SESSIONS_MAX)?,
         None => (Service::new(CLIENT_SESSIONS_MAX), OpNumber(0)),

@@ -14,10 +14,10 @@ use fastrand::Rng;
 use super::effect::{effect, pass_time};
 use super::kernel_path::left_log;
 use super::world::{Happening, Shared, World, lock};
-use electrode_replica::core::Past;
 use electrode_replica::core::log::LogEntry;
 use electrode_replica::core::plant::{Plant, Plants};
 use electrode_replica::core::snapshot::Snapshot;
+use electrode_replica::core::{LogState, Past};
 use electrode_replica::node::config::Durability;
 use electrode_replica::storage::{Progress, Storage, StorageError};
 use electrode_replica::wire::batch::{self, BatchEntry};
@@ -38,6 +38,8 @@ pub(super) struct Disk {
     pub log: Vec<LogEntry>,
     /// Last op that is safe.
     pub durable: OpNumber,
+    /// Durability `disk`: the host lost power since the last start.
+    pub lost_power: bool,
     /// Last op that the sync under way will make safe.
     syncing: Option<OpNumber>,
     writing: Option<Writing>,
@@ -115,6 +117,13 @@ impl Disk {
         }
     }
 
+    /// The same after a power loss that set the watermark back, so storage cannot tell whether the batch was acknowledged.
+    pub(super) fn tear(&mut self) {
+        self.log.pop();
+        self.durable = self.end();
+        self.past.degrade_log(LogState::Uncertain);
+    }
+
     fn put_snapshot(&mut self, op: OpNumber, bytes: Bytes) {
         if self.snapshot.as_ref().is_none_or(|(old, _)| op > *old) {
             self.log.retain(|entry| entry.last > op);
@@ -125,6 +134,26 @@ impl Disk {
 }
 
 impl World {
+    /// Durability `disk`: most power losses tear the tail. Replica 1 has a bad disk, and may also lose a synced batch.
+    pub(super) fn damage_tail(&mut self, node: usize) {
+        // Together with lost or restored directories, these faults would need an operator.
+        let is_only_loss =
+            !self.calm && self.weather.gone_every_ns == 0 && self.weather.restore_every_ns == 0;
+        let has_bad_disk = node == 1 && self.weather.voters() >= 3 && self.weather.vote_every_ns == 0;
+        let disk = &mut self.nodes[node].disk;
+        if !std::mem::take(&mut disk.lost_power) || disk.state.is_none() || !is_only_loss {
+            return;
+        }
+        match self.rng.u8(..4) {
+            0 => return,
+            1 | 2 if has_bad_disk && disk.log.len() > 1 => disk.tear(),
+            _ => disk.past.degrade_log(LogState::Uncertain),
+        }
+        let end = disk.end();
+        self.trace
+            .line(self.now, |line| line.push_str(&format!("the log of r{node} is torn after op {end}")));
+    }
+
     /// Durability `process`: a life begins with what the kernel logged for the one before; after a loss of power it knows that
     /// something may be missing.
     pub(super) fn take_kernel_log(&mut self, node: usize, kernel: &Kernel) {

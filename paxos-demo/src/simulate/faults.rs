@@ -74,6 +74,14 @@ impl World {
                     self.nodes[node].dies_in = Some(self.rng.u32(0..60));
                 }
             }
+            Fault::PowerLoss
+                if node == 0 && self.weather.durability == Durability::Disk && self.rng.bool() =>
+            {
+                for node in 0..members {
+                    self.nodes[node].dies_in = Some(0);
+                    self.lost_power(node);
+                }
+            }
             Fault::PowerLoss => {
                 let forgets = self.weather.durability == Durability::Process;
                 if self.may_lose(node) && (!forgets || self.may_forget(node)) {

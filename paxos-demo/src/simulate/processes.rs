@@ -25,6 +25,7 @@ use super::whole::Programs;
 use super::world::{Happening, Shared, World, lock};
 use crate::driver::{Driver, DriverError, Observer};
 use crate::replica::{Action, Fatal, GateRole, Memory, Replica, ReplicaConfig, Warning};
+use electrode_replica::core::News;
 use electrode_replica::core::batcher::Batching;
 use electrode_replica::core::plant::{Plant, Plants};
 use electrode_replica::node::config::Durability;
@@ -73,6 +74,7 @@ impl Observer for Witnessed {
                 checker.opens(self.node, *role == GateRole::Lead, *view, *last_op, disk)
             }
             Action::Send { message, .. } => checker.says(self.node, message, disk),
+            Action::Say(News::ResumesVoting { view, .. }) => checker.resumes(self.node, *view, disk),
             Action::Warn(warning @ Warning::Diverged { .. }) => {
                 Err(Violation::new("C9", self.node, warning.to_string()))
             }
@@ -215,6 +217,7 @@ impl World {
         let machine = &mut self.nodes[node];
         machine.attached = false;
         machine.lost_power = self.weather.durability == Durability::Process;
+        machine.disk.lost_power = self.weather.durability == Durability::Disk;
         for cpu in &mut machine.cpus {
             cpu.queue.clear();
             cpu.run = None;
@@ -271,6 +274,7 @@ pub(super) fn start(shared: &Shared, node: usize) {
     if keeps_log {
         world.take_kernel_log(node, &left);
     }
+    world.damage_tail(node);
     let machine = &mut world.nodes[node];
     machine.disk.begin_life(incarnation);
     machine.carriers = 0;

@@ -75,6 +75,21 @@ fn a_member_that_knows_nobody_who_is_left_asks_for_a_newer_file() {
     assert!(asked > 0, "no seed has come to that");
 }
 
+/// Power losses of single hosts and of all hosts tear log tails, with and without membership changes.
+#[test]
+fn groups_with_torn_logs_resume_unattended() {
+    let mut resumed = 0;
+    for seed in 0..by_tier(12, 300) {
+        let mut rng = Rng::with_seed(seed);
+        let mut weather = Weather::draw(&mut rng, None, Some(Durability::Disk));
+        (weather.power_loss_every_ns, weather.gone_every_ns, weather.restore_every_ns) = (100 * MS, 0, 0);
+        let outcome = run_in(weather, rng, seed, &Setting { trace: true, ..Setting::default() });
+        assert_eq!(outcome.violation.map(|violation| violation.to_string()), None, "seed {seed}");
+        resumed += outcome.lines.iter().filter(|line| line.contains("ResumesVoting")).count();
+    }
+    assert!(resumed > 0, "no replica had to resume");
+}
+
 #[test]
 fn planted_bugs_are_noticed() {
     for plant in Plant::ALL.iter().filter(|plant| !plant.needs_story()) {

@@ -7,6 +7,7 @@ mod authentication;
 mod backup;
 mod capacity;
 mod care;
+mod durability;
 mod failover;
 mod faults;
 mod follower_reads;

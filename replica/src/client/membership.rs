@@ -1,5 +1,6 @@
 //! Members come, go and move while the group serves: for an operator, or a program that looks after a group.
 
+mod recovery;
 mod roll;
 
 use std::io;
@@ -9,6 +10,7 @@ use std::time::{Duration, Instant};
 use electrode::abi::MEMBERS_MAX;
 use electrode::types::ReplicaId;
 
+pub use self::recovery::{Recovery, RecoveryError};
 use self::roll::Roll;
 use super::is_passing;
 use super::session::{Group, random_id};

@@ -250,6 +250,7 @@ impl<M: StateMachine> Replica<M> {
         };
         if let Refusal::Restarted { known } = reason
             && known > mine
+            && reason != Refusal::FENCED
             && self.formation.incarnation(by).is_some()
         {
             // This life was welcome there before.
@@ -284,6 +285,10 @@ impl<M: StateMachine> Replica<M> {
         let met = self.formation.met[peer.index()];
         let before = self.formation.incarnation(peer);
         let replaces = is_replacement(born) && born != met;
+        if self.fenced().contains(peer) && !replaces {
+            self.outbox.send(peer, PeerMessage::Refused { incarnation, reason: Refusal::FENCED });
+            return false;
+        }
         // Of a replacement it is not told when the memory began.
         let votes = self.may_have_promised(peer);
         let known = before.unwrap_or(if replaces || is_replacement(met) || !votes { 0 } else { met });
@@ -319,6 +324,11 @@ impl<M: StateMachine> Replica<M> {
         let before = self.formation.incarnation(peer);
         self.formation.incarnations[peer.index()] = incarnation;
         let met = self.formation.met[peer.index()];
+        if self.fenced().contains(peer) {
+            // Only a replacement gets here. The fence goes before the storage ID changes, or a crash would fence the replacement.
+            self.pasts.own.set_fenced(self.fenced().without(peer));
+            self.save_past();
+        }
         // Who has no vote has promised nothing, and may be another one at the same index.
         let is_another = is_replacement(born) || !self.may_have_promised(peer);
         if met == 0 || is_another && born != met {
@@ -357,11 +367,16 @@ impl<M: StateMachine> Replica<M> {
 
     /// As if the member had never been met: it is of another founding (D8), or had promised nothing. It may yet join.
     pub(super) fn part_from(&mut self, peer: ReplicaId) {
-        self.formation.hello_at = self.formation.hello_at.min(self.now + self.config.hello_ns);
-        self.formation.incarnations[peer.index()] = 0;
         self.formation.met[peer.index()] = 0;
         self.outbox.push(Action::SaveMember { peer, born: 0 });
         self.note_life(peer, 0);
+        self.disconnect(peer);
+    }
+
+    /// Ignores a member until it has passed the handshake again.
+    pub(super) fn disconnect(&mut self, peer: ReplicaId) {
+        self.formation.hello_at = self.formation.hello_at.min(self.now + self.config.hello_ns);
+        self.formation.incarnations[peer.index()] = 0;
         self.outbox.push(Action::ExpectIncarnation { peer, incarnation: 0 });
     }
 

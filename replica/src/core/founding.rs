@@ -61,15 +61,16 @@ impl<M: StateMachine> Replica<M> {
         if own == 0 || self.planted(Plant::P16) {
             return true;
         }
+        let may_be_silent = self.may_run_first_release(peer, life);
         let said = self.foundings.of(peer, life);
         match said.number {
             Some(number) if differ(number, own) => {
                 self.is_foreign(peer);
                 false
             }
-            None if said.asked < QUESTIONS_MAX => {
+            None if said.asked < QUESTIONS_MAX || !may_be_silent => {
                 // Otherwise it may not have heard the question.
-                said.asked += u8::from(answers);
+                said.asked = said.asked.saturating_add(answers.into());
                 self.ask_founding(peer);
                 self.say_hello(peer);
                 false

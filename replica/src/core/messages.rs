@@ -107,6 +107,7 @@ impl<M: StateMachine> Replica<M> {
                 self.on_recovery_response(from, nonce, view, start);
             }
             PeerMessage::NotNormal { nonce, recovering } => self.on_not_normal(from, nonce, recovering),
+            PeerMessage::LogReport { nonce, log } => self.on_log_report(from, nonce, log),
             PeerMessage::GetState { view, after, upto } => self.on_get_state(from, view, after, upto),
             PeerMessage::NewState { view, ordered_in, first, last, payload } => {
                 // A copy: the datagram's buffer is larger than the batch.

@@ -32,6 +32,7 @@
 //! | `view_change`, `install` | the next view and its log | 4.2 |
 //! | `fetch`, `donor`, `pace`, `progress` | state transfer, both sides | 5.2 |
 //! | `recovery` | after a loss of memory | 4.3 |
+//! | `resume` | fewer than a quorum of logs are intact | |
 //! | `durable` | mode `disk` | |
 //! | `trail`, `compare` | members that are no longer alike notice it | |
 //! | `electorate`, `votes`, `places` | who votes, where members are, and how that changes | |
@@ -87,6 +88,7 @@ mod recent;
 mod recovery;
 mod repeats;
 mod resend;
+mod resume;
 mod said;
 mod settings;
 mod start;
@@ -104,6 +106,8 @@ pub use electorate::{CHANGEABLE, Electorate, leader_of};
 pub use news::{About, Departure, News};
 pub use past::{Past, is_replacement};
 pub use repeats::Asked;
+pub(crate) use resume::Survey;
+pub use resume::{LogReport, LogState};
 pub use start::{Memory, StartError};
 pub use votes::{Obstacle, VoteChange, Waits};
 

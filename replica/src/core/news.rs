@@ -80,6 +80,14 @@ pub enum News {
         /// Who leads.
         leader: ReplicaId,
     },
+    /// Too few logs are intact to elect a leader, and this replica has the best of the others (D10).
+    #[error("compared its log with those of the other voters, and resumes voting at op {op}")]
+    ResumesVoting {
+        /// The view that its log belongs to.
+        view: View,
+        /// Its last op.
+        op: OpNumber,
+    },
 }
 
 /// What an event is about, apart from its words.
@@ -116,6 +124,7 @@ impl News {
             Self::Leaves { view: old, .. } => view = Some(old),
             Self::Follows { view: new, leader } => (view, member) = (Some(new), Some(leader)),
             Self::Recovered { op: last } | Self::CatchesUp { have: last } => op = Some(last),
+            Self::ResumesVoting { view: of, op: last } => (view, op) = (Some(of), Some(last)),
             Self::GivesUp { first } => op = Some(first),
             Self::Fetches { .. } => {}
             Self::Back { member: other } | Self::LeftToLeader { member: other, .. } => member = Some(other),

@@ -15,15 +15,15 @@
 //! One whose directory is lost altogether comes as a [replacement](is_replacement): a copy that knows nothing, not even a view. So
 //! everybody asks it, also who never met the member before (D9).
 //!
-//! Members of earlier releases do not understand the question. They are believed when they have left it open
-//! [often enough](QUESTIONS_MAX).
+//! Version 0.1.0 does not understand the question. A member that [may run it](Replica::may_run_first_release) is trusted after it has
+//! ignored [several](QUESTIONS_MAX). Every other member has to answer.
 
-use super::{Action, Electorate, Intent, Recovery, Replica, Role, Warning};
+use super::{Action, CHANGEABLE, Electorate, Intent, LogState, Recovery, Replica, Role, Warning};
 use crate::core::plant::Plant;
 use crate::machine::StateMachine;
 use crate::wire::peer::PeerMessage;
 use crate::wire::place::Places;
-use electrode::types::{OpNumber, ReplicaId, View};
+use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
 use serde::{Deserialize, Serialize};
 
 /// Questions to one life that may stay without an answer. Each is asked at once when the one before was passed over, so it takes
@@ -61,6 +61,12 @@ pub struct Past {
     /// Where the log has put members.
     #[serde(default, skip_serializing_if = "Places::is_empty")]
     pub(super) places: Places,
+    /// With `forgot`: the replica may resume voting without the operator (D10).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    may_resume: bool,
+    /// Members whose data directories are refused (D13).
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    fenced: Vec<ReplicaId>,
 }
 
 impl Past {
@@ -83,7 +89,7 @@ impl Past {
     fn forget(&mut self, incarnation: u32, view: View) {
         // Also the life that nobody met, 0.
         self.lives = vec![(0, incarnation)];
-        (self.forgot, self.recovers_in) = (true, view);
+        (self.forgot, self.may_resume, self.recovers_in) = (true, false, view);
     }
 
     /// The view in which it was normal last, or a later one if it has something to make up for.
@@ -112,9 +118,39 @@ impl Past {
 
     /// Part of its log is lost, or all that it had, and may have been acknowledged.
     pub fn lose_log(&mut self) {
-        if !self.forgot {
+        self.degrade_log(LogState::Incomplete);
+    }
+
+    /// Records that the log is in `state`, unless it is in a worse one already.
+    pub fn degrade_log(&mut self, state: LogState) {
+        let state = state.max(self.log_state());
+        if !self.forgot && state != LogState::Intact {
             (self.forgot, self.recovers_in) = (true, View(0));
         }
+        self.may_resume = state == LogState::Uncertain;
+    }
+
+    /// Whether the log holds everything that the replica acknowledged.
+    pub fn log_state(&self) -> LogState {
+        match (self.forgot, self.may_resume) {
+            (false, _) => LogState::Intact,
+            (true, true) => LogState::Uncertain,
+            (true, false) => LogState::Incomplete,
+        }
+    }
+
+    /// Lets an incomplete log resume, and drops a membership change that no log holds any more.
+    pub(super) fn accept_loss(&mut self, last_op: OpNumber) {
+        self.may_resume = true;
+        self.electorate.take_if(|electorate| electorate.since > last_op);
+    }
+
+    pub(super) fn fenced(&self) -> ReplicaSet {
+        self.fenced.iter().copied().filter(|member| member.index() < electrode::abi::MEMBERS_MAX).collect()
+    }
+
+    pub(super) fn set_fenced(&mut self, members: ReplicaSet) {
+        self.fenced = members.iter().collect();
     }
 
     fn add(&mut self, incarnation: u32) {
@@ -158,13 +194,15 @@ pub(super) struct Pasts {
     held_by_all: OpNumber,
     /// In this life, or in an earlier one that came to no end with it.
     has_forgotten: bool,
+    /// The configuration is one that version 0.1.0 cannot join.
+    excludes_first_release: bool,
 }
 
 impl Pasts {
     pub(super) fn new(own: Past, members: usize) -> Self {
         let inquiries = vec![Inquiry::default(); members];
         let has_forgotten = own.forgot;
-        Self { own, inquiries, held_by_all: OpNumber(0), has_forgotten }
+        Self { own, inquiries, held_by_all: OpNumber(0), has_forgotten, excludes_first_release: false }
     }
 
     pub(super) fn add_member(&mut self) {
@@ -178,6 +216,21 @@ impl Pasts {
 }
 
 impl<M: StateMachine> Replica<M> {
+    /// Tells the replica that version 0.1.0 cannot run with the group's configuration.
+    pub(crate) fn exclude_first_release(&mut self) {
+        self.pasts.excludes_first_release = true;
+    }
+
+    /// Whether this incarnation of a member may run version 0.1.0, which answers neither rollback nor cluster-ID queries. That version
+    /// knows only founders and no view from [`CHANGEABLE`] on. Later ones send `Voters` with every `Welcome`.
+    pub(super) fn may_run_first_release(&self, peer: ReplicaId, incarnation: u32) -> bool {
+        !self.pasts.excludes_first_release
+            && self.view < CHANGEABLE
+            && !self.formation.late
+            && peer.index() < self.config.members
+            && self.changeable.in_life(peer, Some(incarnation)).is_none()
+    }
+
     /// Whether this life of a member remembers the one in which it was met last, or cannot be asked. If that is open, it is asked.
     pub(super) fn remembers_its_past(
         &mut self,
@@ -193,11 +246,12 @@ impl<M: StateMachine> Replica<M> {
         if (life == 0 && !replaces) || life == incarnation || passes || !self.may_have_promised(peer) {
             return true;
         }
+        let may_be_silent = !replaces && self.may_run_first_release(peer, incarnation);
         let inquiry = &mut self.pasts.inquiries[peer.index()];
         if inquiry.life != incarnation {
             *inquiry = Inquiry { life: incarnation, ..Inquiry::default() };
         }
-        if inquiry.remembers || inquiry.asked >= QUESTIONS_MAX && !replaces {
+        if inquiry.remembers || inquiry.asked >= QUESTIONS_MAX && may_be_silent {
             return true;
         }
         // Otherwise it may not have heard the question.
@@ -281,6 +335,7 @@ impl<M: StateMachine> Replica<M> {
     /// What was forgotten is here again.
     pub(super) fn is_whole_again(&mut self) {
         if std::mem::take(&mut self.pasts.own.forgot) {
+            self.pasts.own.may_resume = false;
             self.save_past();
         }
     }

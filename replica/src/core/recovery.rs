@@ -6,7 +6,10 @@
 
 use super::electorate::{CHANGEABLE, Electorate, leader_of};
 use super::fetch::Fetch;
-use super::{Action, Departure, Fatal, GateRole, Intent, NEVER, News, Replica, ReplicaConfig, Role};
+use super::{
+    Action, Departure, Fatal, GateRole, Intent, LogReport, NEVER, News, Replica, ReplicaConfig, Role, Survey,
+    Warning,
+};
 use crate::machine::StateMachine;
 use crate::wire::peer::{PeerMessage, ViewStart};
 use electrode::types::{ReplicaId, ReplicaSet, View};
@@ -22,6 +25,10 @@ pub(super) struct Recovery {
     between: ReplicaSet,
     /// Since when that leaves nobody who could help.
     lost_since: u64,
+    /// The logs that were reported since then.
+    survey: Survey,
+    /// What the operator was last told that the group waits for.
+    awaits: Option<Warning>,
     /// Where this replica will go on, once everything is there.
     pub(super) goal: Option<(View, ViewStart)>,
     pub(super) fetch: Option<Fetch>,
@@ -40,6 +47,8 @@ impl Recovery {
             also: ReplicaSet::EMPTY,
             between: ReplicaSet::EMPTY,
             lost_since: NEVER,
+            survey: Survey::default(),
+            awaits: None,
             goal: None,
             fetch: None,
             earlier: None,
@@ -102,6 +111,10 @@ impl<M: StateMachine> Replica<M> {
     pub(super) fn on_recovery(&mut self, from: ReplicaId, nonce: u64, view: View) {
         // It was in this view in a life that is over.
         self.has_left(from, view.next());
+        if self.config.durable && !matches!(&self.role, Role::Recovering(recovery) if recovery.goal.is_some())
+        {
+            self.outbox.send(from, PeerMessage::LogReport { nonce, log: self.log_report() });
+        }
         let start = match &self.role {
             // One that has its answers will be back, and then it can help.
             Role::Recovering(recovery) if recovery.goal.is_some() => return self.counters.ignored += 1,
@@ -189,6 +202,13 @@ impl<M: StateMachine> Replica<M> {
         (*set, *other) = (set.with(from), other.without(from));
     }
 
+    pub(super) fn on_log_report(&mut self, from: ReplicaId, nonce: u64, log: LogReport) {
+        match &mut self.role {
+            Role::Recovering(recovery) if recovery.nonce == nonce => recovery.survey.add(from, log),
+            _ => self.counters.ignored += 1,
+        }
+    }
+
     /// Everything that the leader held when it answered is here: this replica is whole again. If not, and it
     /// `flows`, there is time.
     pub(super) fn recover_if_fetched(&mut self, flows: bool) {
@@ -220,12 +240,44 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    pub(super) fn recovery_tick(&mut self) {
-        let view = self.view;
+    /// Resumes voting if the reports allow it, and tells the operator what a long wait is for.
+    fn end_survey(&mut self) {
+        let Role::Recovering(recovery) = &mut self.role else { return };
+        let (survey, between) = (std::mem::take(&mut recovery.survey), recovery.between);
+        let awaits = if recovery.goal.is_none() { self.try_resume(survey, between) } else { None };
+        let Role::Recovering(recovery) = &mut self.role else { return };
+        recovery.lost_since = if awaits.is_some() { recovery.lost_since.min(self.now) } else { NEVER };
+        if let Some(warning) = awaits
+            && self.now >= recovery.lost_since.saturating_add(self.config.lost_after_ns)
+            && recovery.awaits.replace(warning) != awaits
+        {
+            self.outbox.push(Action::Warn(warning));
+        }
+    }
+
+    /// Durability `memory` has no log to resume from.
+    fn stop_if_state_is_lost(&mut self) {
         let electorate = self.electorate();
         let (members, quorum, needed) =
             (electorate.size(), electorate.quorum(), electorate.recovery_quorum());
         let (me, voters) = (self.config.me, electorate.voters());
+        let Role::Recovering(recovery) = &mut self.role else { return };
+        let lost = recovery.also.with(me).intersection(voters).len();
+        // A view needs a quorum that remembers. Without one only the leader of a view that still runs can
+        // help, together with enough others; half of an even group may have that.
+        let helpers = members - lost;
+        let nobody_is_normal = helpers == recovery.between.intersection(voters).len();
+        if helpers >= quorum || (helpers >= needed && !nobody_is_normal) {
+            recovery.lost_since = NEVER;
+        } else if recovery.lost_since == NEVER {
+            recovery.lost_since = self.now;
+        } else if self.now >= recovery.lost_since.saturating_add(self.config.lost_after_ns) {
+            self.stop(Fatal::StateLost { lost, members });
+        }
+    }
+
+    pub(super) fn recovery_tick(&mut self) {
+        let view = self.view;
         let Role::Recovering(recovery) = &mut self.role else { return };
         if let Some(fetch) = &mut recovery.fetch
             && self.now >= fetch.ask_at
@@ -238,18 +290,12 @@ impl<M: StateMachine> Replica<M> {
         if self.now < recovery.tell_at {
             return;
         }
-        let lost = recovery.also.with(me).intersection(voters).len();
-        // A view needs a quorum that remembers. Without one only the leader of a view that still runs can
-        // help, together with enough others; half of an even group may have that.
-        let helpers = members - lost;
-        let nobody_is_normal = helpers == recovery.between.intersection(voters).len();
-        if helpers >= quorum || (helpers >= needed && !nobody_is_normal) {
-            recovery.lost_since = NEVER;
-        } else if recovery.lost_since == NEVER {
-            recovery.lost_since = self.now;
-        } else if self.now >= recovery.lost_since.saturating_add(self.config.lost_after_ns) {
-            return self.stop(Fatal::StateLost { lost, members });
+        if self.config.durable {
+            self.end_survey();
+        } else {
+            self.stop_if_state_is_lost();
         }
+        let Role::Recovering(recovery) = &mut self.role else { return };
         (recovery.also, recovery.between) = (ReplicaSet::EMPTY, ReplicaSet::EMPTY);
         recovery.tell_at = self.now + recovery.tell_interval_ns;
         recovery.tell_interval_ns = (recovery.tell_interval_ns * 2).min(self.config.hello_max_ns / 4);

@@ -68,6 +68,13 @@ impl<N: From<RawNode>> Builder<N> {
         Self { opening: self.opening.state_bytes_max(bytes), ..self }
     }
 
+    /// Overrides `loss_window_ms`: with durability `process`, a power loss of all hosts loses at most the writes of this long a time.
+    /// The default is 1 s. The value is clamped to between 10 ms and 10 minutes.
+    #[must_use]
+    pub fn loss_window(self, window: Duration) -> Self {
+        Self { opening: self.opening.loss_window(window), ..self }
+    }
+
     /// Whether the service says what its answers rest on ([`App::ground`](crate::App::ground)): then a leader's kernel answers clients
     /// of other processes who ask for something again. That takes 6 MiB of locked memory.
     #[must_use]

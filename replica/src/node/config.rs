@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read as _};
 use std::net::SocketAddr;
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -153,6 +153,16 @@ pub struct ClusterConfig {
     /// Which events a member writes down, where its program leaves that to this file.
     pub log_level: LogLevel,
 }
+
+/// Settings that may differ between members and that clients ignore.
+#[derive(Copy, Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct MemberSettings {
+    pub state_bytes_max: Option<u64>,
+    pub loss_window: Option<Duration>,
+}
+
+/// Valid values of `loss_window_ms`.
+pub(crate) const LOSS_WINDOW_MS: RangeInclusive<u64> = 10..=600_000;
 
 /// The least that an event has to be.
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -304,13 +314,13 @@ impl ClusterConfig {
         Self::load_for_member(path, &mut hosts::or_nobody).map(|(config, _)| config)
     }
 
-    /// [`Self::load`], and `state_bytes_max`, which is a member's own and none of the others' or the clients'.
+    /// [`Self::load`], and the settings that only a member uses.
     pub(crate) fn load_for_member(
         path: &Path,
         look_up: &mut LookUp<'_>,
-    ) -> Result<(Self, Option<u64>), ConfigError> {
+    ) -> Result<(Self, MemberSettings), ConfigError> {
         let bytes = read(path).map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
-        let (mut config, state_bytes_max) = text::decode(&bytes)
+        let (mut config, member) = text::decode(&bytes)
             .map_err(|(line, reason)| ConfigError::Line { path: None, line, reason })
             .and_then(|text| file::parse(text, look_up))
             .map_err(|error| error.in_file(path))?;
@@ -318,7 +328,7 @@ impl ClusterConfig {
             config.key_file = config.key_file.map(|file| directory.join(file));
             config.client_key_file = config.client_key_file.map(|file| directory.join(file));
         }
-        Ok((config, state_bytes_max))
+        Ok((config, member))
     }
 
     /// Parses and validates the text of a file. Hosts that it names are not looked up: they have no address (`0.0.0.0`).

@@ -14,6 +14,7 @@ mod narrow;
 mod pacing;
 mod places;
 mod reading;
+mod recovery;
 mod renewal;
 mod repeats;
 mod saving;

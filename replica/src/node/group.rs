@@ -5,11 +5,12 @@ use std::net::{SocketAddr, UdpSocket};
 use std::ops::{Deref, DerefMut};
 use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
 
 use electrode::abi::MEMBERS_MAX;
 
 use super::config::hosts::{self, LookUp};
-use super::config::{ClusterConfig, ConfigError};
+use super::config::{ClusterConfig, ConfigError, MemberSettings};
 
 /// What members and clients of a group know of each other: the same for all of them. Its fields are those of
 /// [`ClusterConfig`].
@@ -18,6 +19,7 @@ pub struct Group {
     config: ClusterConfig,
     /// Of the member that is started with it.
     pub(super) state_bytes_max: Option<u64>,
+    pub(super) loss_window: Option<Duration>,
 }
 
 impl Group {
@@ -32,8 +34,9 @@ impl Group {
     }
 
     pub(super) fn load_with(path: &Path, look_up: &mut LookUp<'_>) -> Result<Self, ConfigError> {
-        let (config, state_bytes_max) = ClusterConfig::load_for_member(path, look_up)?;
-        Ok(Self { config, state_bytes_max })
+        let (config, MemberSettings { state_bytes_max, loss_window }) =
+            ClusterConfig::load_for_member(path, look_up)?;
+        Ok(Self { config, state_bytes_max, loss_window })
     }
 
     /// So many members on this machine, in one process or in several, at loopback addresses that nobody else uses: no other
@@ -63,7 +66,7 @@ impl Group {
 
 impl From<ClusterConfig> for Group {
     fn from(config: ClusterConfig) -> Self {
-        Self { config, state_bytes_max: None }
+        Self { config, state_bytes_max: None, loss_window: None }
     }
 }
 

@@ -9,7 +9,7 @@ use electrode::config::{Acks, EndpointConfig};
 use electrode::types::ReplicaId;
 use electrode::{Choice, Endpoint, kept};
 
-use super::config::{ClusterConfig, Durability};
+use super::config::{ClusterConfig, Durability, LOSS_WINDOW_MS};
 use super::driver::{Driver, DriverError};
 use super::group::Group;
 use super::key_file::KeyFileError;
@@ -130,6 +130,14 @@ impl Opening {
         self
     }
 
+    /// See [`Builder::loss_window`](crate::Builder::loss_window).
+    #[must_use]
+    pub fn loss_window(mut self, window: Duration) -> Self {
+        let (min, max) = LOSS_WINDOW_MS.into_inner();
+        self.group.loss_window = Some(window.clamp(Duration::from_millis(min), Duration::from_millis(max)));
+        self
+    }
+
     /// Whether all members are on this machine and share its memory, though their addresses do not show it.
     #[must_use]
     pub fn one_machine(self, one_machine: bool) -> Self {
@@ -167,7 +175,15 @@ impl Opening {
         let (durability, config_hash) = (self.group.durability, self.group.config_hash());
         let mut stored = match &self.data_dir {
             Some(dir) if durability == Durability::Process => {
-                storage::open_beside(dir, &self.kernel_logs, id, config_hash, self.empty)?
+                let window = self.group.loss_window.unwrap_or(storage::LOSS_WINDOW_DEFAULT);
+                storage::process::open_with_window(
+                    dir,
+                    &self.kernel_logs,
+                    id,
+                    config_hash,
+                    self.empty,
+                    window,
+                )?
             }
             Some(dir) => storage::open(dir, durability, id, config_hash, self.empty)?,
             None if durability == Durability::Memory => MemoryStorage::without_directory(id, config_hash),
@@ -270,6 +286,9 @@ impl Opened {
             Durability::Memory => Memory::View { view, last_normal_view },
         };
         let mut replica = crate::core::Replica::start_with(endpoint.now_ns(), config, memory, machines)?;
+        if group.durability == Durability::Process {
+            replica.exclude_first_release();
+        }
         if let Some(bytes) = state_bytes_max {
             replica.set_state_bytes_max(bytes);
         }

@@ -125,6 +125,9 @@ impl SettingsSource {
         }
         new.durability = self.current.durability;
         check(&self.current, &new, me)?;
+        if new.loss_window != self.current.loss_window {
+            return Err(Refused::AtStart("loss_window_ms"));
+        }
         let mut changes = locate(new.replicas.clone())?;
         changes.extend(other_timeouts(&self.current.timeouts, &new.timeouts));
         if new.batching != self.current.batching {

@@ -12,7 +12,7 @@ pub enum Durability {
     /// The paper's: an op survives the loss of up to f replicas, process or machine.
     #[default]
     Memory,
-    /// As `memory`, and a crashed process loses nothing.
+    /// As `memory`, and a crashed process loses nothing. A power loss of all hosts loses at most the last `loss_window_ms`.
     Process,
     /// Survives all machines at once.
     Disk,

@@ -20,12 +20,14 @@ pub mod files;
 mod memory;
 mod past_file;
 pub(crate) mod process;
+mod reader;
 mod spare;
 mod state_file;
 
 use std::os::fd::BorrowedFd;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use electrode::kept;
@@ -35,12 +37,17 @@ pub use durability::Durability;
 pub use error::StorageError;
 pub use memory::MemoryStorage;
 pub use process::{KernelLog, open as open_beside};
+pub use reader::{Contents, read};
 pub use state_file::FILE as STATE_FILE;
 
-use crate::core::Past;
 use crate::core::log::LogEntry;
 use crate::core::snapshot::Snapshot;
+use crate::core::{LogState, Past};
+use disk::{Found, Options, Owner};
 use files::{Files, RealFiles};
+
+/// Default of `loss_window_ms`.
+pub(crate) const LOSS_WINDOW_DEFAULT: Duration = Duration::from_secs(1);
 
 /// What is on disk before a replica answers for a view (D3).
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -198,7 +205,12 @@ pub type Salvaged = (Option<(OpNumber, Bytes)>, Vec<LogEntry>);
 
 /// What can be read of the log in a directory that [`open`] refuses as damaged, up to the damage. Changes nothing. More may have been acknowledged.
 pub fn salvage(dir: &Path, id: ReplicaId, config_hash: u64) -> Result<Salvaged, StorageError> {
-    disk::salvage(&RealFiles::open(dir)?, id, config_hash)
+    let found = Found::read(&RealFiles::open_read_only(dir)?, Owner { id, config_hash }, 0, true)?;
+    let is_damaged = found.state == LogState::Incomplete;
+    match found.into_log() {
+        (None, log) if log.is_empty() && is_damaged => Err(StorageError::NoLog { path: dir.to_owned() }),
+        salvaged => Ok(salvaged),
+    }
 }
 
 /// [`open`] on a directory of another kind, which durability `process` cannot do with: there is no kernel's log beside it.
@@ -211,10 +223,8 @@ pub fn open_files(
 ) -> Result<Opened, StorageError> {
     match mode {
         Durability::Memory => MemoryStorage::open(files, id, config_hash, empty.into()),
-        Durability::Disk => {
-            disk::open(files, mode, id, config_hash, empty.into(), disk::Background::Threads, None)
-                .map(|(opened, _)| opened)
-        }
+        Durability::Disk => disk::open(files, Owner { id, config_hash }, empty.into(), Options::new(mode))
+            .map(|(opened, _)| opened),
         Durability::Process => Err(StorageError::Unsupported(mode)),
     }
 }
@@ -229,8 +239,8 @@ pub fn open_stepped(
     empty: impl Into<Empty>,
     segment_bytes_max: u64,
 ) -> Result<(Opened, disk::Stepper), StorageError> {
-    let (mode, background) = (Durability::Disk, disk::Background::Steps);
-    disk::open(files, mode, id, config_hash, empty.into(), background, Some(segment_bytes_max))
+    let options = Options { stepped: true, segment_bytes_max, ..Options::new(Durability::Disk) };
+    disk::open(files, Owner { id, config_hash }, empty.into(), options)
         .map(|(opened, stepper)| (opened, stepper.expect("asked for")))
 }
 

@@ -1,25 +1,26 @@
-//! Durability `process`: the log is written to files and not synced. What the system has outlives the process, not the machine.
+//! Durability `process`: a write is acknowledged once it outlives the process, and is synced in the background (D12).
 //!
 //! What a follower's kernel has acknowledged and this process had not written yet is in the kernel's log, which outlives it too
 //! ([`electrode::kept`]). The next life takes that first (U2), so it holds all that it ever acknowledged, and goes on as with
 //! durability `disk`.
 //!
-//! After a restart of the machine nobody knows what is missing. Then the replica keeps what is committed and recovers, as one that
-//! started from an older copy of its directory (D7). A life that ended in order synced everything, and has nothing to make up for.
+//! A power loss takes the unsynced end of the log. The replica keeps the rest and recovers from the others (D10). An orderly stop
+//! syncs everything, so a reboot after it loses nothing.
 
 use std::fs::File;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
-use electrode::types::{OpNumber, ReplicaId};
+use electrode::types::{OpNumber, ReplicaId, View};
 use electrode::{Event, kept};
 use serde::{Deserialize, Serialize};
 
-use super::disk::{self, Background};
+use super::disk::{self, Options, Owner, Stepper};
 use super::files::{Files, RealFiles};
-use super::{Durability, Empty, Opened, StorageError, checked, past_file};
+use super::{Durability, Empty, LOSS_WINDOW_DEFAULT, Opened, StorageError, checked, past_file};
 use crate::core::log::LogEntry;
 
 const FILE: &str = "process.json";
@@ -38,6 +39,10 @@ struct Ending {
 }
 
 impl Ending {
+    fn lost_power(&self, boot: &str) -> bool {
+        !self.synced && self.boot != boot
+    }
+
     fn write(&self, files: &dyn Files) -> Result<(), StorageError> {
         checked::write(files, FILE, SCHEMA, self)
     }
@@ -84,7 +89,7 @@ impl KernelLog {
 }
 
 /// A copy of a directory is another one, also on the same machine.
-fn place(dir: &Path, logs: &Path) -> PathBuf {
+pub(super) fn place(dir: &Path, logs: &Path) -> PathBuf {
     let name =
         std::fs::metadata(dir).map_or_else(|_| "none".into(), |m| format!("{:x}-{:x}", m.dev(), m.ino()));
     logs.join(name)
@@ -107,66 +112,93 @@ pub fn open(
     config_hash: u64,
     empty: impl Into<Empty>,
 ) -> Result<Opened, StorageError> {
-    let empty = empty.into();
-    const BOOT: &str = "/proc/sys/kernel/random/boot_id";
-    let boot =
-        std::fs::read_to_string(BOOT).map_err(StorageError::io("reading", BOOT.into()))?.trim().to_owned();
-    let files: Arc<dyn Files> = Arc::new(RealFiles::open(dir)?);
+    open_with_window(dir, logs, id, config_hash, empty.into(), LOSS_WINDOW_DEFAULT)
+}
+
+/// Like [`open`], with another bound on how long a write stays unsynced.
+pub(crate) fn open_with_window(
+    dir: &Path,
+    logs: &Path,
+    id: ReplicaId,
+    config_hash: u64,
+    empty: Empty,
+    loss_window: Duration,
+) -> Result<Opened, StorageError> {
+    let files = Arc::new(RealFiles::open(dir)?);
+    let options = Options { loss_window, ..Options::new(Durability::Process) };
+    open_files(files, place(dir, logs), Owner { id, config_hash }, empty, options).map(|(opened, _)| opened)
+}
+
+/// Opens a directory whose pinned log is at `path`.
+pub(super) fn open_files(
+    files: Arc<dyn Files>,
+    path: PathBuf,
+    owner: Owner,
+    empty: Empty,
+    options: Options,
+) -> Result<(Opened, Option<Stepper>), StorageError> {
+    let (dir, boot) = (files.path(""), boot_id(&*files)?);
     let ending: Option<Ending> = checked::read(&*files, FILE, SCHEMA)?;
-    let mut is_whole = ending.as_ref().is_some_and(|ending| ending.synced || ending.boot == boot);
-    if let Some(ending) = ending.as_ref().filter(|ending| is_whole && ending.synced) {
-        // From here on files are written that nobody syncs.
-        Ending { boot: boot.clone(), synced: false, ..*ending }.write(&*files)?;
-    }
-    let open = || {
-        let (mode, background) = (Durability::Process, Background::Polled);
-        disk::open(Arc::clone(&files), mode, id, config_hash, empty, background, None)
-    };
-    let (mut opened, _) = match open() {
-        // Files that were not synced.
-        Err(StorageError::Damaged { .. } | StorageError::NoLog { .. }) if !is_whole && ending.is_some() => {
-            disk::begin_anew(&*files, id, config_hash)?;
-            open()?
+    let lost_power = ending.is_some_and(|ending| ending.lost_power(&boot));
+    let (mut opened, stepper) =
+        disk::open(Arc::clone(&files), owner, empty, Options { lost_power, ..options })?;
+    let end = last_op(opened.snapshot.as_ref(), &opened.log);
+    match read_tail(&*files, &path, end, opened.persisted.last_normal_view)? {
+        // A damaged log may end in an older view than the pinned log continues.
+        Some(_) if opened.past.forgot() => {}
+        Some(tail) => {
+            tail.iter().try_for_each(|entry| opened.storage.append(entry))?;
+            opened.storage.poll()?;
+            opened.log.extend(tail);
         }
-        opened => opened?,
-    };
-    let path = place(dir, logs);
-    if is_whole && ending.is_some_and(|ending| ending.in_kernel) {
-        is_whole = take(&path, &mut opened)?;
-    }
-    if !is_whole && !opened.first_life {
-        opened.past.lose_log();
-        past_file::write(&*files, &opened.past)?;
-        opened.warnings.push(format!(
-            "{}: the machine was restarted, or the kernel's log removed: what this replica acknowledged last may be missing, and \
-             it asks the others for it",
-            dir.display()
-        ));
+        None if opened.first_life => {}
+        None => {
+            opened.past.lose_log();
+            past_file::write(&*files, &opened.past)?;
+            opened.warnings.push(tail_lost(&dir));
+        }
     }
     let ending = Ending { boot, in_kernel: false, synced: false };
     ending.write(&*files)?;
     // It is of no use any more. Where the next one is to be, whoever cannot remove it hears of that then.
     let _ = remove(&path);
-    opened.kernel_log = Some(KernelLog { files, dir: dir.to_owned(), path, ending });
-    Ok(opened)
+    opened.kernel_log = Some(KernelLog { files, dir, path, ending });
+    Ok((opened, stepper))
 }
 
-/// Adds what the kernel logged for the last life. Whether that can be told.
-fn take(path: &Path, opened: &mut Opened) -> Result<bool, StorageError> {
-    let snapshot = opened.snapshot.as_ref().map_or(OpNumber(0), |(op, _)| *op);
-    let end = opened.log.last().map_or(snapshot, |entry| entry.last.max(snapshot));
+/// The acknowledged entries after `end` that only the pinned log at `path` holds. `None`: they may be lost.
+pub(super) fn read_tail(
+    files: &dyn Files,
+    path: &Path,
+    end: OpNumber,
+    view: View,
+) -> Result<Option<Vec<LogEntry>>, StorageError> {
+    let (boot, ending) = (boot_id(files)?, checked::read::<Ending>(files, FILE, SCHEMA)?);
+    let Some(ending) = ending.filter(|ending| !ending.lost_power(&boot)) else { return Ok(None) };
     let mut logged = Vec::new();
-    let is_there = kept::take(path, end, opened.persisted.last_normal_view, &mut |event| {
+    let mut collect = |event: Event<'_>| {
         if let Event::Logged { view, first, last, payload } = event {
             logged.push(LogEntry { view, first, last, payload: Bytes::copy_from_slice(payload) });
         }
-    });
-    for entry in &logged {
-        opened.storage.append(entry)?;
-    }
-    opened.storage.poll()?;
-    opened.log.extend(logged);
-    is_there.map_err(|e| kernel(path, e))
+    };
+    let is_complete =
+        !ending.in_kernel || kept::take(path, end, view, &mut collect).map_err(|e| kernel(path, e))?;
+    Ok(is_complete.then_some(logged))
+}
+
+pub(super) fn last_op(snapshot: Option<&(OpNumber, Bytes)>, log: &[LogEntry]) -> OpNumber {
+    log.last().map(|entry| entry.last).max(snapshot.map(|(op, _)| *op)).unwrap_or_default()
+}
+
+pub(super) fn tail_lost(dir: &Path) -> String {
+    format!(
+        "{}: the machine was restarted, or the pinned log was removed: the writes that this replica acknowledged last may be missing",
+        dir.display()
+    )
+}
+
+fn boot_id(files: &dyn Files) -> Result<String, StorageError> {
+    files.boot_id().map_err(StorageError::io("reading the host's boot ID for", files.path("")))
 }
 
 #[cfg(test)]

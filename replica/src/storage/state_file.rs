@@ -136,6 +136,11 @@ impl StateFile {
         Ok(())
     }
 
+    /// Whether the replica ever promised anything.
+    pub(super) fn has_lived(&self) -> bool {
+        self.lived
+    }
+
     /// What is on disk.
     pub(super) fn persisted(&self) -> &Persisted {
         &self.persisted

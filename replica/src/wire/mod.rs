@@ -6,3 +6,4 @@ mod fields;
 pub mod message;
 pub mod peer;
 pub mod place;
+pub(crate) mod recovery;

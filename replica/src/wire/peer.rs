@@ -16,6 +16,7 @@
 //! | AskStartView | any, leader | "your view is news to me" |
 //! | Recovery, RecoveryResponse | restarted, any; back | VR section 4.3, D4 |
 //! | NotNormal | any, recovering | "I cannot help: I lost my state too, or am between two views" |
+//! | LogReport | any, recovering | where the log ends, and whether it is intact |
 //! | GetState, NewState, StateGone | any, any | state transfer in chunks, pulled (VR section 5.2) |
 //! | GetSnapshot, SnapshotChunk | any, any | likewise, for what the log no longer holds |
 //! | Met, Remembers | any, any; back | is a directory as new as it was when its replica was met last? |
@@ -34,7 +35,7 @@ mod plausible;
 mod repeated;
 mod voices;
 
-use crate::core::Electorate;
+use crate::core::{Electorate, LogReport};
 use bytes::Bytes;
 use electrode::types::{OpNumber, View};
 use serde::{Deserialize, Serialize};
@@ -273,6 +274,13 @@ pub enum PeerMessage {
     Place(super::place::Place),
     /// "Prepares may come to me in trains" (F12), in this life.
     Trains,
+    /// Answers a Recovery in any role, if the group keeps its log in files (D10).
+    LogReport {
+        /// The attempt.
+        nonce: u64,
+        /// The sender's log.
+        log: LogReport,
+    },
 }
 
 /// What a replica held when it left its last normal view.
@@ -317,9 +325,18 @@ pub enum Refusal {
     },
 }
 
+impl Refusal {
+    /// The operator fenced this member (D13). No process has this incarnation, and older versions stop on it too.
+    pub(crate) const FENCED: Self = Self::Restarted { known: u32::MAX };
+}
+
 impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            &Self::FENCED => f.write_str(
+                "the group was recovered without this replica, whose data directory may hold writes that the group gave up. Move the \
+                 directory aside (`paxos-demo backup --data-dir` can still read it) and start with an empty one and --replace",
+            ),
             Self::Restarted { known } => write!(
                 f,
                 "this replica is known as incarnation {known}, and does not remember that: its data directory was lost or another one \

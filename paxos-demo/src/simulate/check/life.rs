@@ -5,6 +5,7 @@ use electrode::types::{OpNumber, View};
 use super::super::disk::Disk;
 use super::witness::{Witness, values};
 use super::{Checked, Checker, Order, Violation};
+use electrode_replica::core::LogState;
 use electrode_replica::node::config::Durability;
 use electrode_replica::wire::peer::{PeerMessage, Vote};
 
@@ -38,6 +39,15 @@ impl Checker {
         }
         // One that knows that it forgot something says nothing with its log.
         if disk.past.forgot() { Ok(()) } else { self.follows_order(node, "C11", last_normal_view) }
+    }
+
+    /// D10: a replica votes again without a recovery. Its log must be uncertain at worst, and a prefix of the log of `view`.
+    pub(in super::super) fn resumes(&mut self, node: usize, view: View, disk: &Disk) -> Checked {
+        if disk.past.log_state() != LogState::Uncertain {
+            return Err(Violation::new("C3", node, "resumes voting with an incomplete log".to_owned()));
+        }
+        (self.witnesses[node].whole, self.witnesses[node].last_normal_view) = (true, view);
+        self.follows_order(node, "C3", view)
     }
 
     /// Whether a replica has a state to vote with.

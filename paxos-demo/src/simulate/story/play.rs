@@ -186,6 +186,7 @@ impl Teller {
                 let plants = world.plants;
                 world.dead(*node)?.disk.damage(plants);
             }
+            Command::Tear(node) => world.dead(*node)?.disk.tear(),
             Command::Slow { node, ms } => world.nodes[*node].slower_ns = ms * MS,
             Command::FoundAnew(nodes) => return world.found_anew(nodes),
             Command::Expect(expect) => return world.expect(expect),

@@ -111,6 +111,8 @@ pub(super) enum Command {
     Replace(usize),
     /// The end of its log.
     Damage(usize),
+    /// Its last batch is unreadable, beyond the watermark.
+    Tear(usize),
     Slow {
         node: usize,
         ms: u64,
@@ -246,6 +248,7 @@ impl Words<'_> {
             ["put", "back", node] => Command::PutBack(self.node(node)?),
             ["replace", node] => Command::Replace(self.node(node)?),
             ["damage", node] => Command::Damage(self.node(node)?),
+            ["tear", node] => Command::Tear(self.node(node)?),
             ["slow", node, ms] => {
                 Command::Slow { node: self.node(node)?, ms: number(ms).ok_or("`slow` takes milliseconds")? }
             }

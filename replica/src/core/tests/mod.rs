@@ -20,6 +20,7 @@ mod recovery;
 mod repeated;
 mod replayed;
 mod resend;
+mod resume;
 mod suspicion;
 mod tails;
 mod view_change;

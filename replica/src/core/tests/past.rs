@@ -264,3 +264,27 @@ fn what_is_given_up_is_said_and_so_is_a_copy_that_is_found_out_too_late() {
     assert!(actions.contains(&Action::Say(crate::core::News::GivesUp { first: op(1) })), "{actions:?}");
     assert!(actions.contains(&Action::Warn(Warning::ServedFromCopy)), "{actions:?}");
 }
+
+/// Replica 2 returns and leaves the rollback query open; replica 3 is new and leaves the cluster-ID query open.
+#[test]
+fn a_member_that_cannot_run_the_first_release_has_to_answer() {
+    let proofs: [fn(&mut Replica, u8); 3] = [
+        |replica, _| replica.view = CHANGEABLE,
+        |replica, _| replica.exclude_first_release(),
+        |replica, peer| {
+            let voters = PeerMessage::Voters { who: Electorate::founders(5), members: 5 };
+            replica.on_peer_message(0, id(peer), LIFE, voters);
+        },
+    ];
+    for (prove, peer) in proofs.into_iter().flat_map(|prove| [(prove, 2), (prove, 3)]) {
+        let mut replica = Replica::new(0, config(0, 5)).unwrap();
+        introduce(&mut replica, 0, 2);
+        replica.pasts.own.be_of(77);
+        prove(&mut replica, peer);
+        for _ in 0..300 {
+            let welcome = PeerMessage::Welcome { config_hash: HASH, incarnation: life(0), born: life(peer) };
+            replica.on_peer_message(0, id(peer), LIFE, welcome);
+        }
+        assert_ne!(replica.formation.incarnation(id(peer)), Some(LIFE), "replica {peer}");
+    }
+}

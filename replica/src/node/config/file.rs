@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::ops::Range;
+use std::time::Duration;
 
 use serde::Deserialize;
 use toml::Spanned;
@@ -10,9 +11,9 @@ use toml::Spanned;
 use super::hosts::{self, LookUp};
 use super::{
     Batching, ClusterConfig, ConfigError, Durability, HostNames, LOG_BYTES_MAX, LOG_SLOTS_DEFAULT,
-    LOG_SLOTS_MAX, LogLevel, MTU_DEFAULT, MTU_MAX, OffloadChoice, PAYLOAD_BYTES_MAX_DEFAULT,
-    PAYLOAD_BYTES_MAX_IPV6, PAYLOAD_BYTES_MIN, QUORUM_WINDOW_DEFAULT, STATE_BYTES_MIN, Timeouts, line_of,
-    slot_bytes,
+    LOG_SLOTS_MAX, LOSS_WINDOW_MS, LogLevel, MTU_DEFAULT, MTU_MAX, MemberSettings, OffloadChoice,
+    PAYLOAD_BYTES_MAX_DEFAULT, PAYLOAD_BYTES_MAX_IPV6, PAYLOAD_BYTES_MIN, QUORUM_WINDOW_DEFAULT,
+    STATE_BYTES_MIN, Timeouts, line_of, slot_bytes,
 };
 use crate::node::text::{has_invisible, invisible};
 use electrode::abi;
@@ -39,6 +40,7 @@ struct Raw {
     #[serde(default)]
     log_level: LogLevel,
     state_bytes_max: Option<Spanned<u64>>,
+    loss_window_ms: Option<Spanned<u64>>,
     #[serde(default)]
     offloads: OffloadChoice,
     timeouts: Option<Spanned<Timeouts>>,
@@ -60,11 +62,11 @@ impl RawReplica {
     }
 }
 
-/// The configuration, and `state_bytes_max`.
+/// The configuration, and the member's own settings.
 pub(super) fn parse(
     text: &str,
     look_up: &mut LookUp<'_>,
-) -> Result<(ClusterConfig, Option<u64>), ConfigError> {
+) -> Result<(ClusterConfig, MemberSettings), ConfigError> {
     let raw: Raw = toml::from_str(text).map_err(|error| {
         if let Some((line, reason)) = invisible(text) {
             return ConfigError::Line { path: None, line, reason };
@@ -79,7 +81,15 @@ pub(super) fn parse(
         }
         bytes => bytes.as_ref().map(|bytes| *bytes.get_ref()),
     };
-    Ok((validate(text, raw, look_up)?, state_bytes_max))
+    let loss_window = match &raw.loss_window_ms {
+        Some(ms) if !LOSS_WINDOW_MS.contains(ms.get_ref()) => {
+            let (min, max) = LOSS_WINDOW_MS.into_inner();
+            let reason = format!("loss_window_ms = {}: must be {min} to {max} milliseconds", ms.get_ref());
+            return Err(ConfigError::at(text, ms.span(), reason));
+        }
+        ms => ms.as_ref().map(|ms| Duration::from_millis(*ms.get_ref())),
+    };
+    Ok((validate(text, raw, look_up)?, MemberSettings { state_bytes_max, loss_window }))
 }
 
 fn validate(text: &str, raw: Raw, look_up: &mut LookUp<'_>) -> Result<ClusterConfig, ConfigError> {

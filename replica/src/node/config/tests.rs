@@ -149,8 +149,17 @@ fn what_a_member_can_hold_is_its_own() {
     let path = dir.path().join("cluster.toml");
     for (text, expected) in [(GOOD.to_owned(), None), (with("4_194_304"), Some(4 << 20))] {
         std::fs::write(&path, text).unwrap();
-        assert_eq!(ClusterConfig::load_for_member(&path, &mut hosts::system).unwrap(), (three(), expected));
+        let (config, member) = ClusterConfig::load_for_member(&path, &mut hosts::system).unwrap();
+        assert_eq!((config, member.state_bytes_max), (three(), expected));
     }
+}
+
+#[test]
+fn the_loss_window_is_validated() {
+    let with = |ms: u64| GOOD.replace("group = 7", &format!("group = 7\nloss_window_ms = {ms}"));
+    refused(&with(9), 3, "must be 10 to 600000");
+    let (_, member) = file::parse(&with(200), &mut hosts::nobody).unwrap();
+    assert_eq!(member.loss_window, Some(Duration::from_millis(200)));
 }
 
 /// Members of a group that got its keys by half do not hear each other; what they stored is theirs all the same.

@@ -16,6 +16,7 @@ use crate::machine::StateMachine;
 use crate::wire::codec;
 use crate::wire::message::Packet;
 use crate::wire::peer::PeerMessage;
+use crate::wire::recovery::{self, Datagram};
 
 /// Status requests answered between two polls; more are dropped, for anybody can ask.
 const STATUS_MAX: usize = 4;
@@ -157,6 +158,11 @@ impl Inbox {
                     sender.into_iter().for_each(|sender| self.ways.hear(sender, nonce));
                 }
                 Ok(Packet::StatusRequest { .. } | Packet::ChangeVote(_) | Packet::ChangePlace(_)) => {}
+                Err(_) if self.wishes.len() < STATUS_MAX => {
+                    self.wishes.extend(
+                        recovery::Request::parse(payload).map(|request| (from, Wish::Recovery(request))),
+                    );
+                }
                 // Replies are for clients; what is malformed was counted by nobody's wish.
                 Ok(
                     Packet::Reply(_)

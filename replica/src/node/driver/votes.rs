@@ -8,6 +8,7 @@ use super::{Driver, DriverError};
 use crate::core::VoteChange;
 use crate::machine::StateMachine;
 use crate::wire::message::{ChangePlace, ChangeVote, Roster, Standing, VoteAnswer};
+use crate::wire::recovery;
 
 const ELSEWHERE: &str = "members are changed from the host of a replica. (Under `paxos-demo cluster` that is the `netns` that the ready file \
                          names for a replica: give it as --netns)";
@@ -16,6 +17,7 @@ const ELSEWHERE: &str = "members are changed from the host of a replica. (Under 
 pub(super) enum Wish {
     Vote(ChangeVote),
     Place(ChangePlace),
+    Recovery(recovery::Request),
 }
 
 /// Why a member cannot be at an address.
@@ -41,6 +43,10 @@ impl<M: StateMachine> Driver<M> {
             let (nonce, change) = match wish {
                 Wish::Place(ChangePlace { nonce, to: None, .. }) => {
                     self.tell_roster(by, nonce)?;
+                    continue;
+                }
+                Wish::Recovery(request) => {
+                    self.on_recovery_request(by, request, may.is_ok())?;
                     continue;
                 }
                 // What it knows of the members may be old.

@@ -12,20 +12,19 @@ use electrode::types::{OpNumber, ReplicaId, View};
 use super::journal::Journal;
 use super::queue::{Command, Installation, QUEUED_BYTES_MAX, Queue, Shared};
 use super::snapshot_file::Source;
+use super::syncer::{SYNCS_PER_WINDOW, Syncer};
+use super::watermark::Watermark;
 use super::worker::{Housekeeper, Writer};
-use super::{Background, Numbers, Owner};
-use crate::core::Past;
+use super::{Numbers, Options, Owner};
 use crate::core::log::LogEntry;
 use crate::core::snapshot::Snapshot;
+use crate::core::{Electorate, Past};
 use crate::storage::encoder::leave_the_cpu;
 use crate::storage::files::Files;
 use crate::storage::state_file::StateFile;
-use crate::storage::{Progress, Storage, StorageError, past_file};
+use crate::storage::{Durability, Progress, Storage, StorageError, past_file};
 
-/// A thread that had no work for so long rests.
-const REST_AFTER: Duration = Duration::from_secs(1);
-
-/// Durability `disk`.
+/// Durability `disk` and `process`.
 pub(super) struct DiskStorage {
     files: Arc<dyn Files>,
     state: StateFile,
@@ -33,6 +32,11 @@ pub(super) struct DiskStorage {
     workers: Workers,
     /// Last op that was queued.
     end: OpNumber,
+    /// Last op that was reported as durable.
+    reported: OpNumber,
+    loss_window: Duration,
+    /// The cluster ID and the voters that were saved last. Both derive from the log.
+    saved: (u64, Option<Electorate>),
 }
 
 /// Who does the work.
@@ -40,7 +44,8 @@ struct Workers {
     threads: Vec<JoinHandle<()>>,
     /// Where the log is written by no thread.
     writer: Option<Arc<Mutex<Writer>>>,
-    /// Each look at the progress makes some.
+    syncer: Arc<Mutex<Syncer>>,
+    /// `process`: each poll writes the log, without a sync.
     polled: bool,
 }
 
@@ -50,6 +55,7 @@ struct Workers {
 pub struct Stepper {
     writer: Arc<Mutex<Writer>>,
     housekeeper: Arc<Mutex<Housekeeper>>,
+    syncer: Arc<Mutex<Syncer>>,
 }
 
 impl Stepper {
@@ -58,9 +64,9 @@ impl Stepper {
         step(&self.writer)
     }
 
-    /// As after a while without work.
+    /// Runs the background sync.
     pub fn rest(&self) {
-        self.writer.lock().unwrap_or_else(PoisonError::into_inner).rest();
+        sync(&self.syncer);
     }
 
     /// Writes the snapshot that waits, deletes what is no longer needed. False if there was nothing to do.
@@ -72,38 +78,62 @@ impl Stepper {
 impl DiskStorage {
     pub(super) fn start(
         files: Arc<dyn Files>,
-        logs: Arc<dyn Files>,
         owner: Owner,
         numbers: Numbers,
         mut journal: Journal,
+        watermark: Watermark,
         state: StateFile,
-        background: Background,
+        options: Options,
     ) -> Result<(Self, Option<Stepper>), StorageError> {
         let system = |what| StorageError::io(what, files.path(""));
         let progress = journal.progress();
-        let shared = Arc::new(
-            Shared::new(progress, !matches!(background, Background::Polled))
-                .map_err(system("making an eventfd for"))?,
-        );
+        let Options { mode, stepped, loss_window, .. } = options;
+        let polled = mode == Durability::Process;
+        let shared = Arc::new(Shared::new(progress, !polled).map_err(system("making an eventfd for"))?);
         shared.lock().garbage.extend(journal.take_garbage());
-        let writer = Writer { shared: Arc::clone(&shared), journal };
-        let housekeeper = Housekeeper { shared: Arc::clone(&shared), files: logs, owner, numbers };
+        let segment = journal.end().segment;
+        let syncer = Arc::new(Mutex::new(Syncer {
+            shared: Arc::clone(&shared),
+            files: Arc::clone(&files),
+            mode,
+            segment,
+        }));
+        let writer =
+            Writer { shared: Arc::clone(&shared), journal, files: Arc::clone(&files), watermark, mode };
+        let housekeeper =
+            Housekeeper { shared: Arc::clone(&shared), files: Arc::clone(&files), owner, numbers };
         let thread = |name: &str, worker: Box<dyn FnOnce() + Send>| {
             thread::Builder::new().name(name.into()).spawn(worker).map_err(system("starting a thread for"))
         };
         let writes = |writer| thread("wal", Box::new(move || run_writer(writer)));
         let keeps_house = |keeper| thread("snapshots", Box::new(move || run_housekeeper(keeper)));
         let by_hand = |writer| Some(Arc::new(Mutex::new(writer)));
-        let polled = matches!(background, Background::Polled);
-        let (threads, writer, housekeeper) = match background {
-            Background::Threads => (vec![writes(writer)?, keeps_house(housekeeper)?], None, None),
-            Background::Polled => (vec![keeps_house(housekeeper)?], by_hand(writer), None),
-            Background::Steps => (Vec::new(), by_hand(writer), Some(Arc::new(Mutex::new(housekeeper)))),
+        let syncs = || {
+            let (shared, syncer) = (Arc::clone(&shared), Arc::clone(&syncer));
+            thread("wal-sync", Box::new(move || run_syncer(&shared, &syncer, loss_window / SYNCS_PER_WINDOW)))
         };
+        let (threads, writer, housekeeper) = match (stepped, polled) {
+            (true, _) => (Vec::new(), by_hand(writer), Some(Arc::new(Mutex::new(housekeeper)))),
+            (false, true) => (vec![keeps_house(housekeeper)?, syncs()?], by_hand(writer), None),
+            (false, false) => (vec![writes(writer)?, keeps_house(housekeeper)?, syncs()?], None, None),
+        };
+        let stepper = writer.clone().zip(housekeeper);
         let stepper =
-            writer.clone().zip(housekeeper).map(|(writer, housekeeper)| Stepper { writer, housekeeper });
-        let workers = Workers { threads, writer, polled };
-        Ok((Self { files, state, shared, workers, end: progress.durable }, stepper))
+            stepper.map(|(writer, housekeeper)| Stepper { writer, housekeeper, syncer: Arc::clone(&syncer) });
+        let (workers, end) = (Workers { threads, writer, syncer, polled }, progress.durable);
+        Ok((
+            Self { files, state, shared, workers, end, reported: end, loss_window, saved: (0, None) },
+            stepper,
+        ))
+    }
+
+    /// Like [`Self::flush`], and syncs the log with durability `process` too.
+    fn flush_to_disk(&self) -> Result<(), StorageError> {
+        self.flush()?;
+        if self.workers.polled {
+            sync(&self.workers.syncer);
+        }
+        self.wait(|_| true)
     }
 
     /// Waits until `ready` or the end.
@@ -158,6 +188,11 @@ impl Storage for DiskStorage {
 
     fn save_past(&mut self, past: &Past) -> Result<(), StorageError> {
         self.wait(|_| true)?;
+        let from_log = (past.founding(), past.electorate());
+        if std::mem::replace(&mut self.saved, from_log) != from_log && self.workers.polled {
+            // A power loss must not leave these without the ops that set them.
+            self.flush_to_disk()?;
+        }
         past_file::write(&*self.files, past).inspect_err(|e| self.shared.fail(e.clone()))
     }
 
@@ -182,9 +217,9 @@ impl Storage for DiskStorage {
         let (done, result) = mpsc::channel();
         let install = Installation { view, keep, snapshot, entries: entries.to_vec(), done };
         self.shared.push(&mut self.shared.lock(), Command::Install(install));
-        self.flush()?;
+        self.flush_to_disk()?;
         let progress = result.recv().expect("an answer comes before the command counts as done")?;
-        self.end = progress.durable;
+        (self.end, self.reported) = (progress.durable, progress.durable);
         Ok(())
     }
 
@@ -204,18 +239,28 @@ impl Storage for DiskStorage {
         if let Some(writer) = self.workers.writer.as_ref().filter(|_| self.workers.polled) {
             step(writer);
         }
-        self.shared.poll()
+        let progress = self.shared.poll()?;
+        // D12: a leader commits nothing more while its disk is a whole loss window behind.
+        let is_overdue = || self.workers.polled && self.shared.lock().backlog.age() > self.loss_window;
+        if progress.durable != self.reported && !is_overdue() {
+            self.reported = progress.durable;
+        }
+        Ok(Progress { durable: self.reported, ..progress })
     }
 
     fn end(&mut self) {
         self.shared.lock().closing = true;
         self.shared.wake_all();
+        let has_threads = !self.workers.threads.is_empty();
         for thread in self.workers.threads.drain(..) {
             // A panic of the thread has been reported by its hook.
             let _ = thread.join();
         }
         if let Some(writer) = self.workers.writer.as_ref().filter(|_| self.workers.polled) {
             while step(writer) {}
+        }
+        if has_threads {
+            sync(&self.workers.syncer);
         }
     }
 
@@ -234,12 +279,14 @@ fn step(writer: &Mutex<Writer>) -> bool {
     writer.lock().unwrap_or_else(PoisonError::into_inner).step()
 }
 
+fn sync(syncer: &Mutex<Syncer>) {
+    syncer.lock().unwrap_or_else(PoisonError::into_inner).step();
+}
+
 trait Worker {
     /// False if there was nothing to do.
     fn step(&mut self) -> bool;
     fn has_work(queue: &Queue) -> bool;
-    /// There was nothing to do for a while, or it is the end.
-    fn rest(&mut self) {}
 }
 
 impl Worker for Writer {
@@ -249,10 +296,6 @@ impl Worker for Writer {
 
     fn has_work(queue: &Queue) -> bool {
         !queue.commands.is_empty()
-    }
-
-    fn rest(&mut self) {
-        Self::rest(self);
     }
 }
 
@@ -277,6 +320,23 @@ fn run_housekeeper(housekeeper: Housekeeper) {
     run(&shared, &shared.to_keep, housekeeper);
 }
 
+/// Syncs each write at most `interval` after it was made, and sleeps while there is none.
+fn run_syncer(shared: &Shared, syncer: &Mutex<Syncer>, interval: Duration) {
+    let mut queue = shared.lock();
+    while queue.failed.is_none() && !queue.closing {
+        let left = interval.saturating_sub(queue.backlog.age());
+        queue = if queue.backlog.is_empty() {
+            wait(&shared.to_sync, queue)
+        } else if left.is_zero() {
+            drop(queue);
+            sync(syncer);
+            shared.lock()
+        } else {
+            shared.to_sync.wait_timeout(queue, left).unwrap_or_else(PoisonError::into_inner).0
+        };
+    }
+}
+
 /// Steps while there is work, then waits for more or the end.
 fn run<W: Worker>(shared: &Shared, bell: &Condvar, mut worker: W) {
     /// A thread that panics must not leave the replica waiting.
@@ -294,17 +354,10 @@ fn run<W: Worker>(shared: &Shared, bell: &Condvar, mut worker: W) {
     let waits = |queue: &mut Queue| queue.failed.is_none() && !queue.closing && !W::has_work(queue);
     loop {
         while worker.step() {}
-        let waited = bell.wait_timeout_while(shared.lock(), REST_AFTER, waits);
-        let (queue, waited) = waited.unwrap_or_else(PoisonError::into_inner);
-        let is_over = queue.failed.is_some() || queue.closing && !W::has_work(&queue);
-        drop(queue);
-        if is_over || waited.timed_out() {
-            worker.rest();
-        }
-        if is_over {
+        let queue = bell.wait_while(shared.lock(), waits).unwrap_or_else(PoisonError::into_inner);
+        if queue.failed.is_some() || queue.closing && !W::has_work(&queue) {
             return;
         }
-        drop(bell.wait_while(shared.lock(), waits));
     }
 }
 

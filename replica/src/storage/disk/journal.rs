@@ -1,5 +1,5 @@
 //! The log on disk, written by one caller at a time: batches are gathered and become durable with
-//! [`Journal::sync`]. Knows nothing of threads.
+//! [`Journal::commit`]. Knows nothing of threads.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -12,14 +12,11 @@ use super::record::{self, Install};
 use super::replay::Replayed;
 use super::segment;
 use super::snapshot_file::{self, SnapshotRef};
-use super::witness::Witness;
-use super::{Numbers, Owner, Placed};
+use super::watermark::Position;
+use super::{Numbers, Options, Owner, Placed};
 use crate::core::log::LogEntry;
-use crate::storage::files::{FileWriter, Files, write_whole};
-use crate::storage::{Progress, StorageError};
-
-/// Length from which the next group goes to a new segment.
-const SEGMENT_BYTES: u64 = 16 << 20;
+use crate::storage::files::{FileWriter, Files, Unsynced, write_whole};
+use crate::storage::{Durability, Progress, StorageError};
 
 /// Gathered bytes that are written before the group is complete.
 const BUFFER_BYTES: usize = 1 << 20;
@@ -31,14 +28,13 @@ pub(super) struct Journal {
     ledger: Ledger<Placed>,
     /// Numbers of all segments, in a row; the last one is written to.
     segments: VecDeque<u64>,
-    segment_bytes_max: u64,
+    options: Options,
     file: Box<dyn FileWriter>,
     salt: u32,
-    /// Length of the file, and how much of it is synced.
+    /// Length of the file, and how much of it is committed.
     written: u64,
     synced: u64,
     buffer: Vec<u8>,
-    witness: Option<Witness>,
     /// The snapshot, and the segment whose record refers to it.
     snapshot: Option<(SnapshotRef, u64)>,
     /// Snapshot files that the next sync makes superfluous.
@@ -60,7 +56,7 @@ impl Journal {
         owner: Owner,
         numbers: Numbers,
         replayed: Replayed,
-        segment_bytes_max: Option<u64>,
+        options: Options,
     ) -> Result<(Self, Vec<LogEntry>), StorageError> {
         let Replayed { segments, last, ledger, snapshot, .. } = replayed;
         let current = *segments.back().expect("a log has a segment");
@@ -77,13 +73,12 @@ impl Journal {
             numbers,
             ledger: placed,
             segments,
-            segment_bytes_max: segment_bytes_max.unwrap_or(SEGMENT_BYTES),
+            options,
             file,
             salt: last.salt,
             written: last.good as u64,
             synced: last.good as u64,
             buffer: Vec::new(),
-            witness: None,
             snapshot,
             replaced: Vec::new(),
             garbage: Vec::new(),
@@ -160,27 +155,26 @@ impl Journal {
         Ok(())
     }
 
-    /// All before is on disk when it returns.
-    pub(super) fn sync(&mut self) -> Result<Progress, StorageError> {
+    /// Ends a group. It is on disk when this returns, or with durability `process` in the page cache.
+    pub(super) fn commit(&mut self) -> Result<Progress, StorageError> {
         self.write_buffer()?;
         if self.synced < self.written {
-            self.file.sync().map_err(|e| self.failed("syncing")(e))?;
+            if self.options.mode == Durability::Disk {
+                self.file.sync().map_err(|e| self.failed("syncing")(e))?;
+            }
             self.synced = self.written;
             self.find_obsolete();
             self.garbage.append(&mut self.replaced);
         }
-        if self.written >= self.segment_bytes_max {
+        if self.written >= self.options.segment_bytes_max {
             self.begin_segment()?;
         }
         Ok(self.progress())
     }
 
-    /// Nothing more is to be written for now: notes how much is on disk. If that fails, the log is none the worse.
-    pub(super) fn rest(&mut self) {
-        let witness = Witness { segment: self.current(), bytes: self.synced };
-        if self.witness != Some(witness) && witness.write(&*self.files).is_ok() {
-            self.witness = Some(witness);
-        }
+    /// Where the last group ends.
+    pub(super) fn end(&self) -> Position {
+        Position { segment: self.current(), bytes: self.synced }
     }
 
     fn current(&self) -> u64 {
@@ -216,7 +210,9 @@ impl Journal {
         let number = self.current() + 1;
         let salt = fastrand::u32(..);
         let header = segment::header(self.owner, number, salt, self.ledger.end());
-        self.file = write_whole(&*self.files, &segment::name(number), &[&header])?;
+        let unsynced = Unsynced(Arc::clone(&self.files));
+        let files: &dyn Files = if self.options.mode == Durability::Disk { &*self.files } else { &unsynced };
+        self.file = write_whole(files, &segment::name(number), &[&header])?;
         self.salt = salt;
         self.written = header.len() as u64;
         self.synced = self.written;

@@ -10,6 +10,7 @@ use electrode::types::{OpNumber, View};
 use rustix::event::{EventfdFlags, eventfd};
 
 use super::snapshot_file::{SnapshotRef, Source};
+use super::syncer::Backlog;
 use crate::core::log::LogEntry;
 use crate::storage::{Progress, StorageError};
 
@@ -48,6 +49,7 @@ pub(super) struct Queue {
     pub(super) unwritten: Option<String>,
     /// Files to be removed, in order.
     pub(super) garbage: VecDeque<String>,
+    pub(super) backlog: Backlog,
     pub(super) closing: bool,
     /// Whether the descriptor is readable.
     news: bool,
@@ -60,6 +62,8 @@ pub(super) struct Shared {
     pub(super) to_write: Condvar,
     /// A snapshot to write, files to delete.
     pub(super) to_keep: Condvar,
+    /// Writes wait for a background sync.
+    pub(super) to_sync: Condvar,
     /// Work is done.
     pub(super) done: Condvar,
     /// Readable when there is news, if anybody waits for it.
@@ -79,11 +83,13 @@ impl Shared {
                 snapshot: None,
                 unwritten: None,
                 garbage: VecDeque::new(),
+                backlog: Backlog::default(),
                 closing: false,
                 news: false,
             }),
             to_write: Condvar::new(),
             to_keep: Condvar::new(),
+            to_sync: Condvar::new(),
             done: Condvar::new(),
             fd: tells.then(|| eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)).transpose()?,
         })
@@ -96,7 +102,7 @@ impl Shared {
 
     /// Everyone who waits looks again.
     pub(super) fn wake_all(&self) {
-        for bell in [&self.to_write, &self.to_keep, &self.done] {
+        for bell in [&self.to_write, &self.to_keep, &self.to_sync, &self.done] {
             bell.notify_all();
         }
     }
@@ -110,6 +116,14 @@ impl Shared {
         queue.queued += 1;
         if queue.commands.len() == 1 && self.has_writer() {
             self.to_write.notify_one();
+        }
+    }
+
+    /// Has files deleted, in order.
+    pub(super) fn delete(&self, queue: &mut Queue, names: Vec<String>) {
+        if !names.is_empty() {
+            queue.garbage.extend(names);
+            self.to_keep.notify_one();
         }
     }
 

@@ -9,10 +9,11 @@ use super::ledger::{Ledger, Span};
 use super::record::Record;
 use super::segment::{self, End, Scan};
 use super::snapshot_file::{self, SnapshotRef};
+use super::watermark::Position;
 use super::{Owner, Placed};
 use crate::core::log::LogEntry;
+use crate::storage::StorageError;
 use crate::storage::files::Files;
-use crate::storage::{Salvaged, StorageError};
 
 /// What the files say.
 pub(super) struct Replayed {
@@ -23,13 +24,24 @@ pub(super) struct Replayed {
     pub(super) ledger: Ledger<(LogEntry, Placed)>,
     /// The snapshot, and the segment whose record refers to it.
     pub(super) snapshot: Option<(SnapshotRef, u64)>,
-    pub(super) snapshot_bytes: Option<Bytes>,
+    snapshot_bytes: Option<Bytes>,
     /// View of the newest installation that is found; the last normal view is at least this.
     pub(super) installed: View,
-    pub(super) warnings: Vec<String>,
 }
 
 impl Replayed {
+    /// Where the valid records end.
+    pub(super) fn end(&self) -> Position {
+        Position {
+            segment: *self.segments.back().expect("a log has a segment"),
+            bytes: self.last.good as u64,
+        }
+    }
+
+    pub(super) fn snapshot(&self) -> Option<(OpNumber, Bytes)> {
+        self.snapshot.map(|(snapshot, _)| snapshot.op).zip(self.snapshot_bytes.clone())
+    }
+
     /// Whether there is nothing in the log, and never was.
     pub(super) fn is_empty(&self) -> bool {
         self.snapshot.is_none() && self.ledger.end() == OpNumber(0)
@@ -44,11 +56,37 @@ impl Span for (LogEntry, Placed) {
 
 /// Reads segments and snapshot; `None` if there is no segment. Changes nothing.
 pub(super) fn replay(files: &dyn Files, owner: Owner) -> Result<Option<Replayed>, StorageError> {
+    replay_until(files, owner, None, &mut Position::default())
+}
+
+/// The longest prefix of a damaged log that replays; `None` if there is none. Changes nothing.
+pub(super) fn valid_prefix(files: &dyn Files, owner: Owner) -> Result<Option<Replayed>, StorageError> {
+    let mut limit = Position { segment: u64::MAX, bytes: 0 };
+    loop {
+        let mut damage = Position::default();
+        match replay_until(files, owner, Some(limit), &mut damage) {
+            Err(StorageError::Damaged { .. }) if damage < limit => limit = damage,
+            Err(StorageError::Damaged { .. }) => return Ok(None),
+            replayed => return replayed,
+        }
+    }
+}
+
+/// Replays the log before `limit`. If it is damaged, `damage` is where a valid prefix ends at the latest.
+fn replay_until(
+    files: &dyn Files,
+    owner: Owner,
+    limit: Option<Position>,
+    damage: &mut Position,
+) -> Result<Option<Replayed>, StorageError> {
+    let start_of = |segment| Position { segment, bytes: 0 };
     let names = files.list().map_err(StorageError::io("listing", files.path("")))?;
     let mut numbers: Vec<u64> = names.iter().filter_map(|name| segment::number(name)).collect();
+    numbers.retain(|number| limit.is_none_or(|limit| start_of(*number) < limit));
     numbers.sort_unstable();
     let (Some(&first), Some(&last)) = (numbers.first(), numbers.last()) else { return Ok(None) };
     if let Some(missing) = (first..=last).zip(&numbers).find_map(|(n, is)| (n != *is).then_some(n)) {
+        *damage = start_of(missing);
         return Err(StorageError::Damaged {
             path: files.path(&segment::name(missing)),
             offset: 0,
@@ -57,7 +95,15 @@ pub(super) fn replay(files: &dyn Files, owner: Owner) -> Result<Option<Replayed>
     }
     let mut state: Option<State> = None;
     let mut read = |number| {
-        let scan = segment::scan(files, owner, number, if number == last { End::Torn } else { End::Whole })?;
+        let end_at = match limit {
+            _ if number < last => End::Whole,
+            Some(_) => End::Anywhere,
+            None => End::Torn,
+        };
+        let mut scan = segment::scan(files, owner, number, end_at)?;
+        if let Some(limit) = limit.filter(|limit| limit.segment == number && limit.bytes < scan.good as u64) {
+            scan.cut(limit.bytes as usize);
+        }
         let state = state.get_or_insert_with(|| State::new(scan.end));
         if state.ledger.end() != scan.end {
             let (path, reason) =
@@ -67,21 +113,19 @@ pub(super) fn replay(files: &dyn Files, owner: Owner) -> Result<Option<Replayed>
         state.apply_all(files, number, &scan)?;
         Ok(scan)
     };
+    let mut read = |segment| {
+        read(segment).inspect_err(|error| {
+            if let StorageError::Damaged { offset, .. } = error {
+                *damage = Position { segment, bytes: *offset };
+            }
+        })
+    };
     for number in first..last {
         read(number)?;
     }
     let scan = read(last)?;
 
     let State { ledger, snapshot, installed, .. } = state.expect("there is a segment");
-    let mut warnings = Vec::new();
-    if let Some(reason) = scan.torn {
-        warnings.push(format!(
-            "{}: {reason} at byte {}; the last {} bytes were never acknowledged and are dropped",
-            files.path(&segment::name(last)).display(),
-            scan.good,
-            scan.bytes.len() - scan.good
-        ));
-    }
     if ledger.has_hole() {
         return Err(StorageError::Damaged {
             path: files.path(&segment::name(first)),
@@ -89,39 +133,16 @@ pub(super) fn replay(files: &dyn Files, owner: Owner) -> Result<Option<Replayed>
             reason: "what was before it is missing and in no snapshot".into(),
         });
     }
+    *damage = snapshot.map_or(*damage, |(_, record)| record);
     let snapshot_bytes =
         snapshot.map(|(snapshot, _)| snapshot_file::read(files, owner, snapshot)).transpose()?;
-    let segments = numbers.into();
-    Ok(Some(Replayed { segments, last: scan, ledger, snapshot, snapshot_bytes, installed, warnings }))
-}
-
-/// What can be read of a log up to the first damage, which ends it. Changes nothing.
-pub(super) fn salvage(files: &dyn Files, owner: Owner) -> Result<Salvaged, StorageError> {
-    let names = files.list().map_err(StorageError::io("listing", files.path("")))?;
-    let mut numbers: Vec<u64> = names.iter().filter_map(|name| segment::number(name)).collect();
-    numbers.sort_unstable();
-    let mut state: Option<State> = None;
-    for (number, expected) in numbers.iter().zip(numbers.first().copied().unwrap_or(0)..) {
-        let Ok(scan) = segment::scan(files, owner, *number, End::Anywhere) else { break };
-        let state = state.get_or_insert_with(|| State::new(scan.end));
-        let follows = *number == expected && state.ledger.end() == scan.end;
-        if !follows || state.apply_all(files, *number, &scan).is_err() || scan.torn.is_some() {
-            break;
-        }
-    }
-    let state = state.filter(|state| !state.ledger.has_hole());
-    let Some(State { ledger, snapshot, .. }) = state else {
-        return Err(StorageError::NoLog { path: files.path("") });
-    };
-    let read =
-        |(snapshot, _): (SnapshotRef, u64)| Ok((snapshot.op, snapshot_file::read(files, owner, snapshot)?));
-    let snapshot = snapshot.map(read).transpose()?;
-    Ok((snapshot, ledger.into_spans().into_iter().map(|(entry, _)| entry).collect()))
+    let snapshot = snapshot.map(|(snapshot, record)| (snapshot, record.segment));
+    Ok(Some(Replayed { segments: numbers.into(), last: scan, ledger, snapshot, snapshot_bytes, installed }))
 }
 
 struct State {
     ledger: Ledger<(LogEntry, Placed)>,
-    snapshot: Option<(SnapshotRef, u64)>,
+    snapshot: Option<(SnapshotRef, Position)>,
     staged_to_come: u64,
     installed: View,
 }
@@ -138,20 +159,18 @@ impl State {
 
     fn apply_all(&mut self, files: &dyn Files, number: u64, scan: &Scan) -> Result<(), StorageError> {
         for (at, record) in &scan.records {
-            self.apply(number, record).map_err(|reason| StorageError::Damaged {
-                path: files.path(&segment::name(number)),
-                offset: *at as u64,
-                reason,
+            self.apply(Position { segment: number, bytes: *at as u64 }, record).map_err(|reason| {
+                StorageError::Damaged { path: files.path(&segment::name(number)), offset: *at as u64, reason }
             })?;
         }
         Ok(())
     }
 
-    fn apply(&mut self, segment: u64, record: &Record) -> Result<(), String> {
+    fn apply(&mut self, at: Position, record: &Record) -> Result<(), String> {
         if (self.staged_to_come > 0) != matches!(record, Record::Staged(_)) {
             return Err("records of an installation stand in wrong order".into());
         }
-        let placed = |entry: &LogEntry| (entry.clone(), Placed::new(entry, segment));
+        let placed = |entry: &LogEntry| (entry.clone(), Placed::new(entry, at.segment));
         match record {
             Record::Entry(entry) => self.ledger.append(placed(entry)).map_err(|e| e.to_string()),
             Record::Staged(entry) => {
@@ -164,13 +183,13 @@ impl State {
                 self.ledger.cut(install.keep);
                 if let Some(snapshot) = install.snapshot {
                     self.ledger.snapshot(snapshot.op);
-                    self.snapshot = Some((snapshot, segment));
+                    self.snapshot = Some((snapshot, at));
                 }
                 Ok(())
             }
             Record::Snapshot(snapshot) => {
                 self.ledger.snapshot(snapshot.op);
-                self.snapshot = Some((*snapshot, segment));
+                self.snapshot = Some((*snapshot, at));
                 Ok(())
             }
         }

@@ -84,6 +84,16 @@ pub(super) struct Scan {
     pub(super) torn: Option<&'static str>,
 }
 
+impl Scan {
+    /// Ends the segment before the record at `offset`, or before the installation that this record belongs to.
+    pub(super) fn cut(&mut self, offset: usize) {
+        self.records.retain(|(at, _)| *at < offset);
+        self.good = half_an_installation(&self.records).unwrap_or(offset);
+        self.records.retain(|(at, _)| *at < self.good);
+        self.torn = Some("record cannot be used");
+    }
+}
+
 /// Where a segment may end before its file does.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub(super) enum End {

@@ -157,6 +157,20 @@ pub(super) fn read(files: &dyn Files, owner: Owner, snapshot: SnapshotRef) -> Re
     Ok(body)
 }
 
+/// The readable snapshot file with the highest op, whether the log refers to it or not. Snapshots hold committed ops only.
+pub(super) fn newest(files: &dyn Files, owner: Owner) -> Result<Option<(OpNumber, Bytes)>, StorageError> {
+    let names = files.list().map_err(StorageError::io("listing", files.path("")))?;
+    let mut found = Vec::new();
+    for number in names.iter().filter_map(|name| number(name)) {
+        let file = read_if_there(files, &name(number))?.unwrap_or_default();
+        if let Ok((Header { op, bytes, crc, .. }, _)) = Header::read_from_prefix(&file) {
+            found.push(SnapshotRef { number, op: OpNumber(op.get()), bytes: bytes.get(), crc: crc.get() });
+        }
+    }
+    found.sort_unstable_by_key(|snapshot| snapshot.op);
+    Ok(found.into_iter().rev().find_map(|snapshot| Some((snapshot.op, read(files, owner, snapshot).ok()?))))
+}
+
 fn header(owner: Owner, snapshot: SnapshotRef) -> Header {
     Header {
         magic: MAGIC,

@@ -6,6 +6,7 @@ mod crash;
 mod damage;
 mod faults;
 mod model;
+mod power;
 
 use electrode::types::{OpNumber, View};
 

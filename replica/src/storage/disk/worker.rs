@@ -9,15 +9,19 @@ use std::sync::Arc;
 use super::journal::Journal;
 use super::queue::{Command, Shared};
 use super::snapshot_file::{self, NotWritten, SnapshotRef, Source};
+use super::watermark::Watermark;
 use super::{Numbers, Owner};
 use crate::machine::message_of;
 use crate::storage::files::{Files, remove_in_order};
-use crate::storage::{Progress, StorageError};
+use crate::storage::{Durability, Progress, StorageError};
 
 /// Writes the log.
 pub(super) struct Writer {
     pub(super) shared: Arc<Shared>,
     pub(super) journal: Journal,
+    pub(super) files: Arc<dyn Files>,
+    pub(super) watermark: Watermark,
+    pub(super) mode: Durability,
 }
 
 impl Writer {
@@ -34,13 +38,15 @@ impl Writer {
         };
         let count = commands.len() as u64;
         match self.group(commands) {
-            Ok((progress, garbage)) => {
+            Ok((progress, mut garbage)) => {
                 let mut queue = self.shared.lock();
                 queue.progress = progress;
                 queue.done += count;
-                if !garbage.is_empty() {
-                    queue.garbage.extend(garbage);
-                    self.shared.to_keep.notify_one();
+                if self.mode == Durability::Disk {
+                    self.shared.delete(&mut queue, std::mem::take(&mut garbage));
+                }
+                if queue.backlog.add(self.journal.end().segment, garbage) {
+                    self.shared.to_sync.notify_one();
                 }
                 self.shared.tell(&mut queue);
                 if self.shared.has_writer() {
@@ -52,13 +58,6 @@ impl Writer {
                 self.shared.fail(error);
                 false
             }
-        }
-    }
-
-    /// There is nothing to do.
-    pub(super) fn rest(&mut self) {
-        if self.shared.lock().failed.is_none() {
-            self.journal.rest();
         }
     }
 
@@ -81,7 +80,8 @@ impl Writer {
                 }
             }
         }
-        let progress = self.journal.sync()?;
+        let progress = self.journal.commit()?;
+        self.watermark.advance(&*self.files, self.journal.end())?;
         for (done, refused) in answers {
             // Nobody waits any more if the replica is going down.
             let _ = done.send(refused.map_or(Ok(progress), Err));

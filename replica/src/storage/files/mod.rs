@@ -39,6 +39,14 @@ pub trait Files: Send + Sync {
     fn sync_dir(&self) -> io::Result<()>;
     /// How messages call the file; the directory itself for an empty name.
     fn path(&self, name: &str) -> PathBuf;
+    /// Syncs a file that another thread is writing. The default does nothing, so a power loss may set the watermark back.
+    fn sync_file(&self, _name: &str) -> io::Result<()> {
+        Ok(())
+    }
+    /// A value that changes whenever unsynced writes may have been lost. Without one, every restart counts as a power loss.
+    fn boot_id(&self) -> io::Result<String> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
 }
 
 /// A file that is being written. It keeps its identity when it is renamed.
@@ -47,6 +55,10 @@ pub trait FileWriter: Send {
     fn write(&mut self, bytes: &[u8]) -> io::Result<()>;
     /// On disk when it returns.
     fn sync(&mut self) -> io::Result<()>;
+    /// Replaces the first bytes of the file, at most one sector. The default does nothing, so the watermark advances only at a start.
+    fn overwrite(&mut self, _bytes: &[u8]) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 /// A file that gets its name when all of it is on disk: until then the name stands for what it was before.

@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, Write};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{FlockOperation, flock};
@@ -15,6 +16,7 @@ pub struct RealFiles {
     path: PathBuf,
     /// Its descriptor holds the lock, which the kernel gives up with the process, however that dies.
     dir: File,
+    read_only: bool,
 }
 
 impl RealFiles {
@@ -31,9 +33,29 @@ impl RealFiles {
             let parent = if parent.as_os_str().is_empty() { Path::new(".") } else { parent };
             File::open(parent).and_then(|dir| dir.sync_all()).map_err(io("creating"))?;
         }
+        Self::lock(path, false)
+    }
+
+    /// Opens an existing directory with a shared lock. Every attempt to change it fails.
+    pub(crate) fn open_read_only(path: &Path) -> Result<Self, StorageError> {
+        Self::lock(path, true)
+    }
+
+    /// The path of a file that is about to be changed.
+    fn writable(&self, name: &str) -> io::Result<PathBuf> {
+        if self.read_only { Err(io::ErrorKind::ReadOnlyFilesystem.into()) } else { Ok(self.path.join(name)) }
+    }
+
+    fn lock(path: &Path, read_only: bool) -> Result<Self, StorageError> {
+        let io = |what| StorageError::io(what, path.to_owned());
         let dir = File::open(path).map_err(io("opening"))?;
-        match flock(&dir, FlockOperation::NonBlockingLockExclusive) {
-            Ok(()) => Ok(Self { path: path.to_owned(), dir }),
+        let kind = if read_only {
+            FlockOperation::NonBlockingLockShared
+        } else {
+            FlockOperation::NonBlockingLockExclusive
+        };
+        match flock(&dir, kind) {
+            Ok(()) => Ok(Self { path: path.to_owned(), dir, read_only }),
             Err(e) if e == rustix::io::Errno::WOULDBLOCK => {
                 Err(StorageError::Locked { path: path.to_owned() })
             }
@@ -69,19 +91,27 @@ impl Files for RealFiles {
     }
 
     fn create(&self, name: &str) -> io::Result<Box<dyn FileWriter>> {
-        Ok(Box::new(RealWriter(File::create(self.path.join(name))?)))
+        Ok(Box::new(RealWriter(File::create(self.writable(name)?)?)))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        fs::rename(self.path.join(from), self.path.join(to))
+        fs::rename(self.writable(from)?, self.path.join(to))
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        fs::remove_file(self.path.join(name))
+        fs::remove_file(self.writable(name)?)
     }
 
     fn sync_dir(&self) -> io::Result<()> {
         self.dir.sync_all()
+    }
+
+    fn sync_file(&self, name: &str) -> io::Result<()> {
+        File::open(self.path.join(name))?.sync_data()
+    }
+
+    fn boot_id(&self) -> io::Result<String> {
+        Ok(fs::read_to_string("/proc/sys/kernel/random/boot_id")?.trim().to_owned())
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -94,6 +124,10 @@ struct RealWriter(File);
 impl FileWriter for RealWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.0.write_all(bytes)
+    }
+
+    fn overwrite(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.0.write_all_at(bytes, 0)
     }
 
     fn sync(&mut self) -> io::Result<()> {

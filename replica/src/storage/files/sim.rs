@@ -42,6 +42,8 @@ struct Disk {
     changes: Vec<Change>,
     /// Number of this power-up: writers of an earlier one are dead.
     life: u64,
+    /// Power losses so far.
+    boot: u64,
     /// Operations so far, and what happens to which.
     operations: u64,
     fault: Option<(u64, Fault)>,
@@ -57,6 +59,8 @@ struct Inode {
     synced: usize,
     /// Covered by an fsync that failed: never written.
     holes: Vec<Range<usize>>,
+    /// The first bytes before each overwrite since the last fsync. A power loss may bring back any of them.
+    overwritten: Vec<Vec<u8>>,
 }
 
 /// One change of the directory: applied whole or not at all.
@@ -111,6 +115,7 @@ impl SimFiles {
     pub fn lose_power(&self, rng: &mut Rng) {
         self.kill();
         let disk = &mut *self.disk();
+        disk.boot += 1;
         let mut names = std::mem::take(&mut disk.synced_names);
         for change in disk.changes.drain(..) {
             if rng.bool() {
@@ -126,7 +131,7 @@ impl SimFiles {
     pub fn put(&self, name: &str, bytes: Vec<u8>) {
         let disk = &mut *self.disk();
         let synced = bytes.len();
-        disk.inodes.push(Inode { bytes, synced, holes: Vec::new() });
+        disk.inodes.push(Inode { bytes, synced, ..Inode::default() });
         let inode = disk.inodes.len() - 1;
         disk.names.insert(name.into(), inode);
         disk.synced_names.insert(name.into(), inode);
@@ -147,6 +152,10 @@ impl SimFiles {
 impl Inode {
     /// Of the bytes that are not synced a prefix remains, in which sectors may be missing.
     fn lose_power(&mut self, rng: &mut Rng) {
+        let versions = std::mem::take(&mut self.overwritten);
+        if let Some(old) = versions.get(rng.usize(..=versions.len())) {
+            self.bytes[..old.len()].copy_from_slice(old);
+        }
         let kept = rng.usize(self.synced..=self.bytes.len());
         self.bytes.truncate(kept);
         if rng.bool() {
@@ -167,6 +176,7 @@ impl Inode {
     }
 
     fn sync(&mut self) {
+        self.overwritten.clear();
         self.synced = self.bytes.len();
     }
 
@@ -266,6 +276,17 @@ impl Files for SimFiles {
         }
     }
 
+    fn sync_file(&self, name: &str) -> io::Result<()> {
+        let disk = self.disk();
+        let mut file = SimWriter { files: self.clone(), inode: disk.inode(name)?, life: disk.life };
+        drop(disk);
+        file.sync()
+    }
+
+    fn boot_id(&self) -> io::Result<String> {
+        Ok(self.disk().boot.to_string())
+    }
+
     fn path(&self, name: &str) -> PathBuf {
         PathBuf::from("sim").join(name)
     }
@@ -292,6 +313,21 @@ impl FileWriter for SimWriter {
         };
         disk.inodes[self.inode].bytes.extend_from_slice(&bytes[..written]);
         result
+    }
+
+    fn overwrite(&mut self, bytes: &[u8]) -> io::Result<()> {
+        let disk = &mut *self.files.disk();
+        if self.life != disk.life {
+            return Err(io::Error::other("the process has died"));
+        }
+        if let Verdict::Fails(error) = disk.operation(true) {
+            return Err(error);
+        }
+        let inode = &mut disk.inodes[self.inode];
+        let front = inode.bytes.get_mut(..bytes.len()).ok_or(io::ErrorKind::InvalidInput)?;
+        inode.overwritten.push(front.to_vec());
+        front.copy_from_slice(bytes);
+        Ok(())
     }
 
     fn sync(&mut self) -> io::Result<()> {

@@ -94,7 +94,7 @@ fn a_log_that_the_kernel_should_have_and_has_not_is_missed() {
 }
 
 #[test]
-fn files_that_were_cut_by_a_power_loss_are_begun_anew() {
+fn an_unreadable_log_is_set_aside_after_a_power_loss() {
     let machine = Machine::new();
     drop(machine.live(3));
     machine.damage_log();
@@ -105,6 +105,7 @@ fn files_that_were_cut_by_a_power_loss_are_begun_anew() {
     let opened = machine.start(false);
     assert!(opened.past.forgot() && opened.log.is_empty() && !opened.first_life);
     assert_eq!(opened.persisted.last_normal_view, View(3), "views are synced");
+    assert!(machine.0.path().join("data/wal-000000000001.damaged-1").exists());
 }
 
 #[test]

@@ -19,6 +19,7 @@ impl PeerMessage {
             | Self::AskStartView { .. }
             | Self::Recovery { .. }
             | Self::NotNormal { .. }
+            | Self::LogReport { .. }
             | Self::NeedPrepares { .. }
             | Self::GetState { .. }
             | Self::GetSnapshot { .. }

@@ -10,7 +10,10 @@ impl PeerMessage {
             | Self::StartViewChange { .. }
             | Self::DoViewChange { .. }
             | Self::DoViewChangeAmong { .. } => [true; 2],
-            Self::RecoveryResponse { .. } | Self::NotNormal { .. } | Self::Refused { .. } => [true, false],
+            Self::RecoveryResponse { .. }
+            | Self::NotNormal { .. }
+            | Self::LogReport { .. }
+            | Self::Refused { .. } => [true, false],
             Self::Recovery { .. } => [false, true],
             _ => [false; 2],
         }

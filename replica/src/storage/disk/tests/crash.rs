@@ -6,6 +6,7 @@ use fastrand::Rng;
 use proptest::prelude::*;
 
 use super::model::{Held, batch, open, snapshot_of, state_at};
+use crate::core::LogState;
 use crate::storage::Opened;
 use crate::storage::disk::Stepper;
 use crate::storage::files::{Fault, SimFiles};
@@ -52,6 +53,7 @@ impl Life {
             }
             13 => {
                 self.stepper.keep_house();
+                self.stepper.rest();
             }
             14 | 15 => self.commit = self.now().boundary(rng.u64(self.commit..=end)).max(self.commit),
             16 if self.commit > 0 => {
@@ -128,6 +130,7 @@ impl Life {
 /// Opens what is there and compares it with the life before.
 fn begin(files: &SimFiles, before: Option<&Life>) -> Life {
     let (opened, stepper) = open(files).expect("nothing that a crash leaves stops a replica");
+    assert_ne!(opened.past.log_state(), LogState::Incomplete, "a crash alone never needs the operator");
     let mut life = Life {
         moments: Vec::new(),
         durable: 0,
@@ -185,7 +188,13 @@ fn check(seed: u64) {
         }
         if rng.bool() {
             files.kill();
-            life = begin(&files, Some(&life));
+            if rng.bool() {
+                life = begin(&files, Some(&life));
+            } else {
+                // The power fails during the next start.
+                files.fault_at(files.operations() + rng.u64(..20), Fault::Stops);
+                drop(open(&files));
+            }
         }
         files.lose_power(&mut rng);
         life = begin(&files, Some(&life));

@@ -7,6 +7,7 @@ use electrode::types::{OpNumber, View};
 use proptest::prelude::*;
 
 use super::model::{HASH, ID, batch, open, state_at};
+use crate::core::LogState;
 use crate::core::log::LogEntry;
 use crate::storage::Durability;
 use crate::storage::disk::record::{self, Install};
@@ -32,6 +33,7 @@ fn directory(contents: &Directory) -> SimFiles {
 fn example() -> (Directory, Vec<LogEntry>, usize) {
     let files = SimFiles::new();
     let (mut opened, stepper) = open(&files).unwrap();
+    opened.storage.save_state(View(0), View(0)).unwrap();
     let mut log = Vec::new();
     for op in 1..=20 {
         let batch = batch(op, op, op);
@@ -84,8 +86,11 @@ fn every_damaged_bit_is_refused_but_in_the_last_group() {
                 let (opened, _) = open(&directory(&bad)).unwrap();
                 assert_eq!(opened.log, log[..opened.log.len()], "{name} {at}");
                 assert!((log.len() - 2..log.len()).contains(&opened.log.len()), "{name} {at}");
-                assert_eq!(opened.warnings.len(), 1);
+                assert_eq!(opened.past.log_state(), LogState::Incomplete, "{name} {at}");
                 repairs += 1;
+            } else if name == "watermark" {
+                let (opened, _) = open(&directory(&bad)).unwrap();
+                assert_eq!((&opened.log, opened.past.log_state()), (&log, LogState::Uncertain), "{at}");
             } else {
                 let error = refused(&bad);
                 assert!(matches!(&error, StorageError::Damaged { .. }), "{name} {at}: {error}");
@@ -141,7 +146,7 @@ fn what_is_missing_since_the_replica_rested_is_looked_for() {
             let (opened, _) = open(&directory(&files)).unwrap();
             assert!(opened.past.forgot(), "{at}");
             assert!(opened.log.len() < log.len());
-            assert!(opened.warnings.len() == 1 && opened.warnings[0].contains("asks the others"));
+            assert!(opened.warnings[0].contains("acknowledged entries after it"));
         }
     }
 }
@@ -150,8 +155,9 @@ fn what_is_missing_since_the_replica_rested_is_looked_for() {
 fn a_file_that_is_missing_is_noticed() {
     let (good, ..) = example();
     let last = good.keys().rfind(|name| name.starts_with("wal-")).unwrap().clone();
-    // Earlier releases had no past.json.
-    for name in good.keys().filter(|name| ![last.as_str(), "past.json"].contains(&name.as_str())) {
+    // Earlier releases had no past.json and no watermark.
+    for name in good.keys().filter(|name| ![last.as_str(), "past.json", "watermark"].contains(&name.as_str()))
+    {
         let mut less = good.clone();
         less.remove(name);
         let error = refused(&less);

@@ -1,0 +1,89 @@
+//! `recover`: resumes a group from its best log, after a majority has lost log entries.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Args;
+use electrode_replica::core::LogState;
+use electrode_replica::node::config::{ClusterConfig, ConfigError};
+use electrode_replica::{Membership, Recovery, RecoveryError};
+
+use super::reach::{self, ReachError};
+
+#[derive(Debug, Args)]
+pub(super) struct RecoverArgs {
+    /// The group's cluster.toml.
+    #[arg(long, value_name = "FILE", default_value = "cluster.toml")]
+    config: PathBuf,
+    /// Show each log and what would be lost, and change nothing.
+    #[arg(long)]
+    dry_run: bool,
+    /// Do not wait for voters that are down. Writes that only they hold are lost, and they can return only with --replace.
+    #[arg(long)]
+    without_missing: bool,
+    /// Stop waiting for the group after this many seconds.
+    #[arg(long, value_name = "S", default_value_t = Membership::TIMEOUT.as_secs(), value_parser = clap::value_parser!(u64).range(1..=86_400))]
+    timeout_s: u64,
+    /// Network namespace from which the group is reached.
+    #[arg(long, value_name = "PATH")]
+    netns: Option<PathBuf>,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum RecoverError {
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    #[error(transparent)]
+    Reach(#[from] ReachError),
+    #[error("{}{}", .0, hint(.0))]
+    Recovery(#[from] RecoveryError),
+}
+
+fn hint(error: &RecoveryError) -> &'static str {
+    match error {
+        RecoveryError::Missing(_) => ". Start them, or give up those writes with --without-missing",
+        RecoveryError::NoQuorum(_) => {
+            ". Start them, with an empty directory and --replace where the data is lost"
+        }
+        RecoveryError::NoLog | RecoveryError::Conflict(_) => {
+            ". `paxos-demo adopt` builds a new group from one replica"
+        }
+        RecoveryError::Unauthorized => ". Under `paxos-demo cluster`, pass a replica's namespace as --netns",
+        _ => "",
+    }
+}
+
+pub(super) fn recover(args: &RecoverArgs) -> Result<(), RecoverError> {
+    let config = ClusterConfig::load(&args.config)?;
+    reach::enter(args.netns.as_deref(), &args.config, &config)?;
+    let group = Membership::connect(&config).map_err(RecoveryError::Io)?;
+    let mut group = group.timeout(Duration::from_secs(args.timeout_s)).dry_run(args.dry_run);
+    match group.recover(args.without_missing)? {
+        Some(recovery) => print(&recovery, args.dry_run),
+        None => println!(
+            "A quorum of voters has intact logs, so the group needs no recovery. Nothing was changed."
+        ),
+    }
+    Ok(())
+}
+
+fn print(recovery: &Recovery, dry_run: bool) {
+    for (member, log) in recovery.logs.iter().enumerate() {
+        match log {
+            Some(log) => {
+                let state = if log.state == LogState::Intact { "intact" } else { "may be incomplete" };
+                println!("replica {member}: log ends at op {} of view {}, {state}", log.last_op, log.view);
+            }
+            None => println!("replica {member}: no response"),
+        }
+    }
+    let (resumed, is) = if dry_run { ("would resume", "would be") } else { ("resumed", "is") };
+    println!("The group {resumed} from the log of replica {}, at op {}.", recovery.source, recovery.last_op);
+    match recovery.last_op_time.map(humantime::format_rfc3339_millis) {
+        Some(time) => println!("Writes from {time} on may be missing, even if they were acknowledged."),
+        None => println!("That log is empty: all writes are missing."),
+    }
+    for member in recovery.fenced.iter() {
+        println!("Replica {member} {is} fenced: move its data directory aside and start it with --replace.");
+    }
+}

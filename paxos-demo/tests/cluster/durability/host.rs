@@ -1,0 +1,94 @@
+//! A host that can lose power: an ext4 image and a boot ID of its own. Needs root.
+
+use std::fs::{self, File};
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+/// `EXT4_IOC_SHUTDOWN`, and its flag that discards the journal and all dirty pages.
+const SHUTDOWN: libc::c_ulong = 0x8004_587d;
+const NO_LOG_FLUSH: u32 = 2;
+
+fn run(command: &mut Command) {
+    let output = command.output().unwrap();
+    assert!(output.status.success(), "{command:?}: {}", crate::common::stderr(&output));
+}
+
+/// Gives this thread and its children a mount namespace, so that no mount outlives the test.
+pub fn enter_mount_namespace() {
+    // SAFETY: takes a flag only.
+    assert_eq!(unsafe { libc::unshare(libc::CLONE_NEWNS) }, 0);
+    run(Command::new("mount").args(["--make-rprivate", "/"]));
+}
+
+pub struct Host {
+    dir: PathBuf,
+}
+
+impl Host {
+    pub fn new(dir: PathBuf) -> Self {
+        fs::create_dir_all(dir.join("disk")).unwrap();
+        File::create(dir.join("image")).unwrap().set_len(1 << 30).unwrap();
+        run(Command::new("mkfs.ext4").args(["-q", "-E", "lazy_journal_init=1"]).arg(dir.join("image")));
+        let host = Self { dir };
+        host.boot();
+        host
+    }
+
+    pub fn disk(&self) -> PathBuf {
+        self.dir.join("disk")
+    }
+
+    /// A command that sees this host's boot ID.
+    pub fn command(&self, program: &Path) -> Command {
+        let mut command = Command::new("unshare");
+        command.args([
+            "--mount",
+            "sh",
+            "-c",
+            r#"mount --bind "$0" /proc/sys/kernel/random/boot_id && exec "$@""#,
+        ]);
+        command.arg(self.dir.join("boot_id")).arg(program);
+        command
+    }
+
+    /// Nothing more reaches the image.
+    pub fn cut_power(&self) {
+        let disk = File::open(self.disk()).unwrap();
+        assert_ne!(
+            disk.metadata().unwrap().dev(),
+            self.dir.metadata().unwrap().dev(),
+            "the image is not mounted"
+        );
+        // SAFETY: an open descriptor, and a pointer to the `u32` that this request reads.
+        assert_eq!(unsafe { libc::ioctl(disk.as_raw_fd(), SHUTDOWN, std::ptr::from_ref(&NO_LOG_FLUSH)) }, 0);
+    }
+
+    /// Starts from a copy of the image, because the mount namespaces of other hosts' processes keep the old one mounted.
+    pub fn reboot(&self) {
+        let (image, copy) = (self.dir.join("image"), self.dir.join("copy"));
+        run(Command::new("cp").arg("--sparse=always").args([&image, &copy]));
+        run(Command::new("umount").arg("--lazy").arg(self.disk()));
+        fs::rename(copy, image).unwrap();
+        self.boot();
+    }
+
+    pub fn remount(&self, option: &str) {
+        run(Command::new("mount").args(["-o", &format!("remount,bind,{option}")]).arg(self.disk()));
+    }
+
+    fn boot(&self) {
+        fs::write(self.dir.join("boot_id"), fastrand::u64(..).to_string()).unwrap();
+        run(Command::new("mount")
+            .args(["-o", "loop,noinit_itable"])
+            .arg(self.dir.join("image"))
+            .arg(self.disk()));
+    }
+}
+
+impl Drop for Host {
+    fn drop(&mut self) {
+        let _ = Command::new("umount").arg("--lazy").arg(self.disk()).status();
+    }
+}

@@ -1,0 +1,219 @@
+//! The table "What is lost when" of docs/durability.md, cell by cell, on real ext4 images.
+
+mod host;
+mod site;
+
+use std::fs;
+use std::time::{Duration, Instant};
+
+use paxos_demo::config::Durability::{self, Disk, Memory, Process};
+
+use self::site::{ALL, LOSS_WINDOW, Site};
+use crate::common::{PATIENCE, loopback, privileged, run, start, stderr, wait_for};
+
+const SEGMENT: &str = "wal-000000000001";
+
+/// One group per mode; none without root.
+fn sites(modes: &[Durability]) -> impl Iterator<Item = Site> {
+    modes.iter().filter(|_| privileged("durability")).map(|mode| Site::new(*mode))
+}
+
+#[test]
+fn a_minority_may_be_killed_lose_power_or_lose_its_disk() {
+    for mut site in sites(&[Memory, Process, Disk]) {
+        site.kill(&[0]);
+        site.write(5);
+        site.start(&[0], &[]);
+        site.check();
+        site.write(5);
+        site.power_cycle(&[1]);
+        site.start(&[1], &[]);
+        site.check();
+        site.replace(&[2]);
+        site.check();
+    }
+}
+
+#[test]
+fn memory_stops_when_a_majority_is_killed_loses_power_or_loses_its_disks() {
+    for (fault, mut site) in sites(&[Memory; 3]).enumerate() {
+        [Site::kill, Site::power_cycle, Site::replace][fault](&mut site, &[0, 1]);
+        if fault < 2 {
+            site.start(&[0, 1], &[]);
+        }
+        wait_for("the error", || (0..2).find(|id| site.has_logged(*id, "the state is lost")));
+        assert!(site.succeed(2, &["backup", "--from", "2", "survivor"]).contains("from replica 2"));
+    }
+}
+
+#[test]
+fn all_processes_may_be_killed() {
+    for mut site in sites(&[Process, Disk]) {
+        site.write(20);
+        site.kill(ALL);
+        site.start(&[1, 2], &[]);
+        site.check();
+    }
+}
+
+#[test]
+fn disk_recovers_unattended_from_a_power_loss_that_tears_every_log() {
+    for mut site in sites(&[Disk]) {
+        site.write(20);
+        site.power_cycle(ALL);
+        for path in ALL.iter().map(|id| site.data(*id).join(SEGMENT)) {
+            fs::write(&path, [fs::read(&path).unwrap(), vec![0; 512]].concat()).unwrap();
+        }
+        site.start(ALL, &[]);
+        site.check();
+        assert!(site.succeed(0, &["recover"]).contains("needs no recovery"));
+    }
+}
+
+#[test]
+fn process_keeps_what_is_older_than_the_loss_window() {
+    for mut site in sites(&[Process]) {
+        site.leave_loss_window();
+        site.power_cycle(ALL);
+        site.start(ALL, &[]);
+        let output = site.recover();
+        assert!(
+            output.contains("resumed from the log of replica") && output.contains("Z on may be missing"),
+            "{output}"
+        );
+        site.write(5);
+        site.check();
+    }
+}
+
+/// Syncs the keys, writes `megabytes` more, cuts the power, and backs one directory up.
+fn back_up_after_power_loss(megabytes: usize) {
+    for mut site in sites(&[Process]) {
+        rustix::fs::syncfs(fs::File::open(site.data(1)).unwrap()).unwrap();
+        let mut client = site.client(PATIENCE);
+        (0..megabytes).for_each(|_| client.put(b"filler", &vec![7; 1 << 20]).unwrap());
+        // Commits the journal, and with it renames and unlinks, but no file data.
+        fs::File::open(site.data(1)).unwrap().sync_all().unwrap();
+        site.power_cycle(ALL);
+        let (before, data, backup) = (site.files(1), site.data(1), site.dir.path().join("backup"));
+        for access in ["rw", "ro"] {
+            site.hosts[1].remount(access);
+            site.succeed(1, &["backup", "--from", "1", "--data-dir", data.to_str().unwrap(), "backup"]);
+            assert!(site.files(1) == before, "the backup changed its source");
+        }
+        let new = start(loopback(1));
+        let output =
+            run(&["restore", "--config", new.config_path().to_str().unwrap(), backup.to_str().unwrap()]);
+        assert!(output.status.success(), "{}", stderr(&output));
+        let mut client = new.client().unwrap();
+        assert!((0..20_u32).all(|key| client.get(&key.to_le_bytes()).unwrap().is_some()));
+    }
+}
+
+#[test]
+fn a_backup_after_a_power_loss_saves_the_keys_and_leaves_its_source_unchanged() {
+    back_up_after_power_loss(17);
+}
+
+#[test]
+#[ignore = "full tier"]
+fn a_power_loss_right_after_a_snapshot_keeps_the_old_keys() {
+    back_up_after_power_loss(68);
+}
+
+/// Only replicas 0 and 1 hold the last keys, and replica 1 loses half of its log. Replicas 1 and 2 start.
+fn truncate_one_of_two_copies(site: &mut Site) {
+    site.kill(&[2]);
+    site.write(100);
+    site.kill(&[0, 1]);
+    let log = fs::File::options().write(true).open(site.data(1).join(SEGMENT)).unwrap();
+    log.set_len(log.metadata().unwrap().len() / 2).unwrap();
+    site.start(&[1, 2], &[]);
+    site.await_log(1, "the group waits for replicas {0}");
+}
+
+#[test]
+fn a_replica_with_a_truncated_log_waits_for_the_intact_one() {
+    for mut site in sites(&[Process, Disk]) {
+        truncate_one_of_two_copies(&mut site);
+        site.start(&[0], &[]);
+        site.check();
+    }
+}
+
+#[test]
+fn the_operator_can_resume_without_a_member_whose_log_then_stays_unchanged() {
+    for mut site in sites(&[Disk]) {
+        truncate_one_of_two_copies(&mut site);
+        assert!(site.succeed(1, &["recover", "--without-missing", "--dry-run"]).contains("would resume"));
+        assert!(stderr(&site.run(1, &["recover"])).contains("voters {0} do not respond"));
+        assert!(
+            site.succeed(1, &["recover", "--without-missing", "--timeout-s", "60"])
+                .contains("Replica 0 is fenced")
+        );
+        site.expect_only(40);
+        site.write(5);
+        // The fence outlives a restart.
+        site.kill(&[1, 2]);
+        let log = fs::read(site.data(0).join(SEGMENT)).unwrap();
+        site.start(ALL, &[]);
+        site.await_log(0, "the group was recovered without this replica");
+        assert_eq!(fs::read(site.data(0).join(SEGMENT)).unwrap(), log);
+        site.replace(&[0]);
+        site.check();
+    }
+}
+
+#[test]
+fn a_group_resumes_from_its_last_disk() {
+    for (changed_voters, mut site) in [false, true].into_iter().zip(sites(&[Process, Disk])) {
+        if changed_voters {
+            site.succeed(0, &["member", "remove", "2"]);
+            site.succeed(0, &["member", "add", "2"]);
+            site.check();
+        }
+        site.replace(&[0, 1]);
+        assert!(site.recover().contains("from the log of replica 2"));
+        site.write(5);
+        site.check();
+    }
+}
+
+#[test]
+#[ignore = "full tier"]
+fn power_cuts_at_random_moments_lose_no_more_than_promised() {
+    for (mode, mut site) in [Process, Disk].into_iter().zip(sites(&[Process, Disk])) {
+        site.leave_loss_window();
+        let mut promised: Vec<String> = Vec::new();
+        for round in 0..6 {
+            let [mut small, mut large] = [(); 2].map(|()| site.client(Duration::from_secs(3)));
+            let delay = Duration::from_millis(fastrand::u64(200..4000));
+            // Key, time of the request, time of the acknowledgement.
+            let writes: Vec<(String, Instant, Instant)> = std::thread::scope(|scope| {
+                // Large values roll segments and trigger snapshots.
+                scope.spawn(move || (0..1000).all(|_| large.put(b"filler", &vec![7; 1 << 18]).is_ok()));
+                let write = move |number: u32| {
+                    let (key, start) = (format!("{round}/{number}"), Instant::now());
+                    small.put(key.as_bytes(), b"kept").ok().map(|()| (key, start, Instant::now()))
+                };
+                let writer = scope.spawn(|| (0..20_000).map_while(write).collect());
+                std::thread::sleep(delay);
+                site.power_cycle(ALL);
+                writer.join().unwrap()
+            });
+            let last_start = writes.last().map(|(_, start, _)| *start);
+            let is_promised =
+                |acknowledged: Instant| mode == Disk || Some(acknowledged + LOSS_WINDOW) < last_start;
+            promised.extend(writes.into_iter().filter_map(|(key, _, at)| is_promised(at).then_some(key)));
+            site.start(ALL, &[]);
+            if mode == Process {
+                site.recover();
+            }
+            let mut client = site.client(PATIENCE);
+            let lost = promised.iter().find(|key| client.get(key.as_bytes()).unwrap().is_none());
+            assert_eq!(lost, None, "{mode}, round {round}, cut after {delay:?}");
+            site.check();
+        }
+        println!("{mode}: {} promised writes survived", promised.len());
+    }
+}

@@ -1,0 +1,163 @@
+//! Three replicas on hosts that can lose power, and the writes that they acknowledged.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::PathBuf;
+use std::process::Output;
+use std::time::Duration;
+
+use paxos_demo::client::Client;
+use paxos_demo::cluster::process::ReplicaProcess;
+use paxos_demo::config::{ClusterConfig, Durability};
+use paxos_demo::session::Group;
+use paxos_demo::status::RoleName;
+use tempfile::TempDir;
+
+use super::host::{Host, enter_mount_namespace};
+use crate::common::{PATIENCE, program, signal, stderr, stdout, wait_for};
+
+pub const ALL: &[usize] = &[0, 1, 2];
+/// The default of `loss_window_ms`.
+pub const LOSS_WINDOW: Duration = Duration::from_secs(1);
+
+pub struct Site {
+    // Dropped in this order.
+    replicas: BTreeMap<usize, ReplicaProcess>,
+    pub hosts: Vec<Host>,
+    pub dir: TempDir,
+    config: ClusterConfig,
+    /// The keys `0..keys` must survive.
+    keys: u32,
+}
+
+impl Site {
+    /// A serving group with some keys.
+    pub fn new(durability: Durability) -> Self {
+        enter_mount_namespace();
+        let dir = tempfile::tempdir().unwrap();
+        let config =
+            ClusterConfig { durability, ..(*electrode_replica::Group::loopback(3).unwrap()).clone() };
+        config.save(&dir.path().join("cluster.toml")).unwrap();
+        let hosts = ALL.iter().map(|id| Host::new(dir.path().join(format!("host-{id}")))).collect();
+        let mut site = Self { replicas: BTreeMap::new(), hosts, dir, config, keys: 0 };
+        site.start(ALL, &["--bootstrap"]);
+        site.write(20);
+        site.check();
+        site
+    }
+
+    pub fn data(&self, id: usize) -> PathBuf {
+        self.hosts[id].disk().join("data")
+    }
+
+    pub fn files(&self, id: usize) -> BTreeMap<PathBuf, Vec<u8>> {
+        let paths = fs::read_dir(self.data(id)).unwrap().map(|entry| entry.unwrap().path());
+        paths.map(|path| (path.clone(), fs::read(path).unwrap())).collect()
+    }
+
+    fn log(&self, id: usize) -> PathBuf {
+        self.dir.path().join(format!("{id}.log"))
+    }
+
+    pub fn start(&mut self, ids: &[usize], flags: &[&str]) {
+        for &id in ids {
+            let mut command = self.hosts[id].command(&program());
+            command
+                .current_dir(&self.dir)
+                .args(["replica", "--backend", "udp", "--id", &id.to_string()])
+                .args(flags);
+            command.arg("--data-dir").arg(self.data(id));
+            fs::write(self.log(id), "").unwrap();
+            self.replicas.insert(id, ReplicaProcess::spawn(command, &self.log(id)).unwrap());
+        }
+    }
+
+    pub fn kill(&mut self, ids: &[usize]) {
+        ids.iter().for_each(|id| self.replicas.remove(id).unwrap().kill().unwrap());
+    }
+
+    /// Cuts the power of these hosts and boots them, without starting their replicas.
+    pub fn power_cycle(&mut self, ids: &[usize]) {
+        ids.iter().for_each(|id| signal(self.replicas[id].pid(), libc::SIGKILL));
+        ids.iter().for_each(|id| self.hosts[*id].cut_power());
+        self.kill(ids);
+        ids.iter().for_each(|id| self.hosts[*id].reboot());
+    }
+
+    pub fn replace(&mut self, ids: &[usize]) {
+        self.kill(ids);
+        ids.iter().for_each(|id| fs::remove_dir_all(self.data(*id)).unwrap());
+        self.start(ids, &["--replace"]);
+    }
+
+    pub fn run(&self, host: usize, arguments: &[&str]) -> Output {
+        self.hosts[host].command(&program()).current_dir(&self.dir).args(arguments).output().unwrap()
+    }
+
+    /// Runs a command that must succeed, and returns its output.
+    pub fn succeed(&self, host: usize, arguments: &[&str]) -> String {
+        let output = self.run(host, arguments);
+        assert!(output.status.success(), "{arguments:?}: {}", stderr(&output));
+        stdout(&output)
+    }
+
+    /// Waits until the group asks for the operator, and recovers it.
+    pub fn recover(&self) -> String {
+        self.await_log(1, "`paxos-demo recover` resumes from the best log");
+        self.succeed(0, &["recover", "--timeout-s", "60"])
+    }
+
+    pub fn has_logged(&self, id: usize, text: &str) -> bool {
+        fs::read_to_string(self.log(id)).unwrap().contains(text)
+    }
+
+    pub fn await_log(&self, id: usize, text: &str) {
+        wait_for(text, || self.has_logged(id, text).then_some(()));
+    }
+
+    pub fn client(&self, timeout: Duration) -> Client {
+        Client::open(Group::new(&self.config).with_timeout(timeout)).unwrap()
+    }
+
+    pub fn write(&mut self, keys: u32) {
+        let mut client = self.client(PATIENCE);
+        (self.keys..self.keys + keys).for_each(|key| client.put(&key.to_le_bytes(), b"kept").unwrap());
+        self.keys += keys;
+    }
+
+    /// Makes all keys older than the loss window. The leader commits the later write only after it has synced them (D12).
+    pub fn leave_loss_window(&self) {
+        std::thread::sleep(LOSS_WINDOW);
+        self.client(PATIENCE).put(b"later", b"may be lost").unwrap();
+    }
+
+    /// Gives up all keys from `keys` on.
+    pub fn expect_only(&mut self, keys: u32) {
+        self.keys = keys;
+    }
+
+    /// Checks that every key is there, and that the running replicas reach the same state.
+    pub fn check(&self) {
+        let mut client = self.client(PATIENCE);
+        let missing = (0..self.keys).filter(|key| client.get(&key.to_le_bytes()).unwrap().is_none()).count();
+        assert_eq!(missing, 0, "missing keys of {}", self.keys);
+        wait_for("equal states", || {
+            let statuses = client.statuses(Duration::from_millis(200)).unwrap();
+            let state = |id: &usize| {
+                let status = &statuses[*id].as_ref()?.replica;
+                matches!(status.role, RoleName::Leader | RoleName::Follower)
+                    .then_some((status.applied, status.digest))
+            };
+            let states: Vec<_> = self.replicas.keys().map(state).collect::<Option<_>>()?;
+            states.iter().all(|state| *state == states[0]).then_some(())
+        });
+    }
+}
+
+impl Drop for Site {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            self.replicas.iter().for_each(|(id, replica)| eprintln!("replica {id}:\n{}", replica.log_tail()));
+        }
+    }
+}

@@ -1,0 +1,213 @@
+//! Opens a data directory: reads it, records any loss, sets damaged files aside and starts the writer.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use electrode::types::{OpNumber, View};
+
+use super::handle::{DiskStorage, Stepper};
+use super::journal::Journal;
+use super::replay::{self, Replayed};
+use super::watermark::{self, Watermark};
+use super::{Numbers, Options, Owner, segment, snapshot_file, syncer};
+use crate::core::LogState;
+use crate::storage::files::{Files, UNFINISHED, remove_in_order, write_whole};
+use crate::storage::state_file::{self, StateFile};
+use crate::storage::{Durability, Empty, Opened, Persisted, Salvaged, StorageError, past_file};
+
+/// What can be read of a log.
+pub(in crate::storage) struct Found {
+    /// `None`: no segment can be used.
+    replayed: Option<Replayed>,
+    /// A readable snapshot file that reaches further than the damaged log, and takes its place.
+    orphan: Option<(OpNumber, Bytes)>,
+    pub(in crate::storage) state: LogState,
+    pub(in crate::storage) warnings: Vec<String>,
+}
+
+impl Found {
+    /// Reads the log that `incarnation` wrote last, and changes nothing. Damage before the tail is an error, unless `salvage` is set.
+    pub(in crate::storage) fn read(
+        files: &dyn Files,
+        owner: Owner,
+        incarnation: u32,
+        salvage: bool,
+    ) -> Result<Self, StorageError> {
+        let no_log = || StorageError::NoLog { path: files.path("") };
+        let replayed = match replay::replay(files, owner).and_then(|replayed| replayed.ok_or_else(no_log)) {
+            Err(StorageError::Damaged { path, offset, reason }) if salvage => {
+                return Self::salvage(
+                    files,
+                    owner,
+                    &format!("{} at byte {offset}: {reason}", path.display()),
+                );
+            }
+            Err(StorageError::NoLog { path }) if salvage => {
+                return Self::salvage(files, owner, &format!("{} holds no log segment", path.display()));
+            }
+            replayed => replayed?,
+        };
+        let (end, torn) = (replayed.end(), replayed.last.torn);
+        let state = watermark::classify(files, incarnation, end, torn.is_some())?;
+        let problem = match (state, torn) {
+            (LogState::Intact, None) => None,
+            (LogState::Intact, Some(reason)) => Some(format!("{reason}; the rest was never acknowledged")),
+            (LogState::Uncertain, Some(reason)) => {
+                Some(format!("{reason}; the rest may have been acknowledged"))
+            }
+            (LogState::Uncertain, None) => {
+                Some("the watermark file is damaged, so entries may be missing".into())
+            }
+            (LogState::Incomplete, _) => Some("acknowledged entries after it are damaged or missing".into()),
+        };
+        let path = files.path(&segment::name(end.segment));
+        let warning = problem
+            .map(|problem| format!("{}: the log ends at byte {}: {problem}", path.display(), end.bytes));
+        Ok(Self { replayed: Some(replayed), orphan: None, state, warnings: warning.into_iter().collect() })
+    }
+
+    fn salvage(files: &dyn Files, owner: Owner, damage: &str) -> Result<Self, StorageError> {
+        let prefix = replay::valid_prefix(files, owner)?;
+        let end = prefix.as_ref().map_or(OpNumber(0), |prefix| prefix.ledger.end());
+        let orphan = snapshot_file::newest(files, owner)?.filter(|(op, _)| *op > end);
+        let end = orphan.as_ref().map_or(end, |(op, _)| *op);
+        let warning =
+            format!("{damage}; everything up to op {end} can be read, and nothing of what came later");
+        let replayed = prefix.filter(|_| orphan.is_none());
+        Ok(Self { replayed, orphan, state: LogState::Incomplete, warnings: vec![warning] })
+    }
+
+    pub(in crate::storage) fn into_log(self) -> Salvaged {
+        let Some(replayed) = self.replayed else { return (self.orphan, Vec::new()) };
+        (replayed.snapshot(), replayed.ledger.into_spans().into_iter().map(|(entry, _)| entry).collect())
+    }
+}
+
+/// Opens log, snapshot and state. A directory that is refused stays unchanged.
+pub(in crate::storage) fn open(
+    files: Arc<dyn Files>,
+    owner: Owner,
+    empty: Empty,
+    options: Options,
+) -> Result<(Opened, Option<Stepper>), StorageError> {
+    let (Owner { id, config_hash }, mode) = (owner, options.mode);
+    let stored = StateFile::find(&*files, mode, id, config_hash, empty)?;
+    let mut past = past_file::read(&*files)?;
+    let before = stored.as_ref().map_or(0, |stored| stored.persisted().incarnation);
+    let Found { replayed, orphan, state: log_state, mut warnings } = if stored.is_some() {
+        Found::read(&*files, owner, before, options.lost_power)?
+    } else {
+        // An interrupted first start may have left an empty log.
+        let replayed = replay::replay(&*files, owner)?;
+        if replayed.as_ref().is_some_and(|replayed| !replayed.is_empty()) {
+            return Err(StorageError::OrphanLog { path: files.path("") });
+        }
+        Found { replayed, orphan: None, state: LogState::Intact, warnings: Vec::new() }
+    };
+
+    remove_matching(&*files, is_unfinished)?;
+    let log_state = if options.lost_power { LogState::Incomplete } else { log_state };
+    // The loss is recorded before the repair removes its evidence.
+    if log_state != LogState::Intact && stored.as_ref().is_some_and(StateFile::has_lived) {
+        past.degrade_log(log_state);
+        past_file::write(&*files, &past)?;
+    }
+    if log_state != LogState::Intact || replayed.is_none() {
+        let names = set_aside(&*files, replayed.as_ref())?;
+        if !names.is_empty() {
+            warnings.push(format!(
+                "{}: unusable files were kept as {}; delete them once the group serves and its data is checked",
+                files.path("").display(),
+                names.join(", ")
+            ));
+        }
+    }
+    let replayed = replayed.map_or_else(|| create_log(&*files, owner), Ok)?;
+    if mode == Durability::Process {
+        syncer::sync_segments(&*files, replayed.segments[0], replayed.end().segment)?;
+    }
+    let (installed, mut snapshot) = (replayed.installed, replayed.snapshot());
+    let current = replayed.snapshot.map(|(snapshot, _)| snapshot.number);
+    let numbers = Numbers::after(
+        list(&*files)?.iter().filter_map(|name| snapshot_file::number(name)).max().unwrap_or(0),
+    );
+    let (mut journal, log) = Journal::resume(Arc::clone(&files), owner, numbers.clone(), replayed, options)?;
+    // D11: only now is the record that refers to the current snapshot known to be durable.
+    remove_matching(&*files, |name| {
+        snapshot_file::number(name).is_some_and(|number| Some(number) != current)
+    })?;
+    if orphan.is_some() {
+        journal.install(View(0), OpNumber(0), orphan.clone(), &[])?;
+        journal.commit()?;
+        syncer::sync_segments(&*files, 1, journal.end().segment)?;
+        snapshot = orphan;
+    }
+
+    // After the log, so that an interrupted first start can be repeated.
+    let (mut state, first_life) = StateFile::begin_life(&*files, mode, id, config_hash, stored, empty)?;
+    let Persisted { view, last_normal_view, incarnation, .. } = *state.persisted();
+    if last_normal_view < installed {
+        // The replica crashed between an installation and the state that follows it. The view must be durable before the
+        // installation's record can be deleted.
+        state.save(&*files, view.max(installed), installed)?;
+    }
+    let persisted = state.persisted().clone();
+    let past = past_file::begin_life(&*files, past, before, &persisted)?;
+    let watermark = Watermark::create(&*files, incarnation, journal.end())?;
+    let (storage, stepper) = DiskStorage::start(files, owner, numbers, journal, watermark, state, options)?;
+    let opened = Opened::new(Box::new(storage), first_life, persisted, past);
+    Ok((Opened { log, snapshot, warnings, ..opened }, stepper))
+}
+
+fn create_log(files: &dyn Files, owner: Owner) -> Result<Replayed, StorageError> {
+    Journal::create(files, owner)?;
+    replay::replay(files, owner)?.ok_or_else(|| StorageError::NoLog { path: files.path("") })
+}
+
+/// Preserves every segment and snapshot that `kept` does not use in full, as `NAME.damaged-N`. Returns the new names.
+fn set_aside(files: &dyn Files, kept: Option<&Replayed>) -> Result<Vec<String>, StorageError> {
+    let mut names = list(files)?;
+    names.sort_unstable();
+    let free_name = |name: &str| {
+        let mut candidates = (1..=names.len() + 1).map(|copy| format!("{name}.damaged-{copy}"));
+        candidates.find(|candidate| !names.contains(candidate)).expect("there are more candidates than files")
+    };
+    let last_segment = kept.map(|kept| kept.end().segment);
+    let snapshot = kept.and_then(|kept| kept.snapshot).map(|(snapshot, _)| snapshot.number);
+    let is_unused = |name: &&String| {
+        segment::number(name) > last_segment
+            || snapshot_file::number(name).is_some_and(|number| Some(number) != snapshot)
+    };
+    let mut preserved = Vec::new();
+    // The newest segment goes first, so that a crash leaves no gap.
+    for name in names.iter().rev().filter(is_unused) {
+        let new_name = free_name(name);
+        let renamed = files.rename(name, &new_name).and_then(|()| files.sync_dir());
+        renamed.map_err(StorageError::io("renaming", files.path(name)))?;
+        preserved.push(new_name);
+    }
+    if let Some(kept) = kept.filter(|kept| kept.last.torn.is_some()) {
+        let copy = free_name(&segment::name(kept.end().segment));
+        write_whole(files, &copy, &[&kept.last.bytes])?;
+        preserved.push(copy);
+    }
+    Ok(preserved)
+}
+
+fn is_unfinished(name: &str) -> bool {
+    name.strip_suffix(UNFINISHED).is_some_and(|of| {
+        [state_file::FILE, past_file::FILE, watermark::FILE, watermark::LEGACY_FILE].contains(&of)
+            || segment::number(of).is_some()
+            || snapshot_file::number(of).is_some()
+    })
+}
+
+fn remove_matching(files: &dyn Files, matches: impl Fn(&str) -> bool) -> Result<(), StorageError> {
+    let mut names = list(files)?;
+    names.retain(|name| matches(name));
+    remove_in_order(files, &names)
+}
+
+fn list(files: &dyn Files) -> Result<Vec<String>, StorageError> {
+    files.list().map_err(StorageError::io("listing", files.path("")))
+}

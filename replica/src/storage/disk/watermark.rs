@@ -1,0 +1,109 @@
+//! The sync watermark: how much of the log the replica may have acknowledged (D10).
+//!
+//! The writer overwrites one small record after each group commit and before it reports the group as durable. So the watermark is
+//! never ahead of a healthy log, and a shorter log has lost acknowledged entries. The record is synced in the background, which
+//! saves a second fsync per commit. It is therefore exact after a process crash, and a lower bound after a power loss.
+
+use serde::{Deserialize, Serialize};
+use zerocopy::little_endian::{U32, U64};
+use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
+
+use crate::core::LogState;
+use crate::storage::files::{FileWriter, Files, read_if_there, remove_in_order, write_whole};
+use crate::storage::{StorageError, checked};
+
+pub(super) const FILE: &str = "watermark";
+/// Version 0.1.1 writes a [`Position`] to this file when the log is idle.
+pub(super) const LEGACY_FILE: &str = "synced.json";
+const LEGACY_SCHEMA: u32 = 1;
+const MAGIC: [u8; 8] = *b"elecwm1\n";
+
+/// An offset in the log.
+#[derive(Copy, Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Position {
+    pub(super) segment: u64,
+    pub(super) bytes: u64,
+}
+
+#[repr(C)]
+#[derive(Copy, Clone, FromBytes, IntoBytes, Immutable, KnownLayout, Unaligned)]
+struct Record {
+    magic: [u8; 8],
+    segment: U64,
+    bytes: U64,
+    /// CRC-32C of the host's boot ID.
+    boot: U32,
+    /// Differs from that of `replica.json` if a version without watermarks has run since.
+    incarnation: U32,
+    crc: U32,
+}
+
+impl Record {
+    fn checksum(&self) -> u32 {
+        crc32c::crc32c(&self.as_bytes()[..size_of::<Self>() - size_of::<U32>()])
+    }
+
+    fn set(&mut self, end: Position) {
+        (self.segment, self.bytes) = (end.segment.into(), end.bytes.into());
+        self.crc = self.checksum().into();
+    }
+}
+
+fn boot(files: &dyn Files) -> Option<u32> {
+    files.boot_id().ok().map(|id| crc32c::crc32c(id.as_bytes()))
+}
+
+/// Classifies a log that `incarnation` wrote and whose valid records stop at `end`. `is_torn`: unreadable bytes follow.
+pub(super) fn classify(
+    files: &dyn Files,
+    incarnation: u32,
+    end: Position,
+    is_torn: bool,
+) -> Result<LogState, StorageError> {
+    let legacy: Option<Position> = checked::read(files, LEGACY_FILE, LEGACY_SCHEMA).ok().flatten();
+    let bytes = read_if_there(files, FILE)?;
+    let record = bytes.as_deref().and_then(|bytes| Record::read_from_bytes(bytes).ok());
+    let record = record.filter(|record| record.magic == MAGIC && record.crc.get() == record.checksum());
+    let marked = record.map(|record| Position { segment: record.segment.get(), bytes: record.bytes.get() });
+    let is_exact = record.is_some_and(|record| {
+        Some(record.boot.get()) == boot(files) && record.incarnation.get() == incarnation
+    });
+    let is_unreadable = bytes.is_some() && record.is_none();
+    Ok(if Some(end) < marked.max(legacy) {
+        LogState::Incomplete
+    } else if is_unreadable || is_torn && !is_exact {
+        LogState::Uncertain
+    } else {
+        LogState::Intact
+    })
+}
+
+/// The open watermark file.
+pub(super) struct Watermark {
+    file: Box<dyn FileWriter>,
+    record: Record,
+}
+
+impl Watermark {
+    /// Replaces the watermark durably. The caller has persisted the result of [`classify`].
+    pub(super) fn create(files: &dyn Files, incarnation: u32, end: Position) -> Result<Self, StorageError> {
+        let (boot, incarnation) = (boot(files).unwrap_or(0).into(), incarnation.into());
+        let mut record =
+            Record { magic: MAGIC, segment: 0.into(), bytes: 0.into(), boot, incarnation, crc: 0.into() };
+        record.set(end);
+        let file = write_whole(files, FILE, &[record.as_bytes()])?;
+        if read_if_there(files, LEGACY_FILE)?.is_some() {
+            remove_in_order(files, &[LEGACY_FILE.into()])?;
+        }
+        Ok(Self { file, record })
+    }
+
+    /// Moves the watermark to `end`, without a sync.
+    pub(super) fn advance(&mut self, files: &dyn Files, end: Position) -> Result<(), StorageError> {
+        self.record.set(end);
+        self.file
+            .overwrite(self.record.as_bytes())
+            .map_err(|e| StorageError::io("writing", files.path(FILE))(e))
+    }
+}

@@ -1,0 +1,84 @@
+//! Reads the data directory of a stopped replica without changing it.
+
+use std::path::Path;
+
+use bytes::Bytes;
+use electrode::kept;
+use electrode::types::{OpNumber, ReplicaId};
+
+use super::disk::{Found, Owner};
+use super::files::RealFiles;
+use super::state_file::StateFile;
+use super::{Durability, Empty, StorageError, past_file, process};
+use crate::core::LogState;
+use crate::core::log::LogEntry;
+
+/// What a data directory holds.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Contents {
+    /// The snapshot and its last op.
+    pub snapshot: Option<(OpNumber, Bytes)>,
+    /// The entries after the snapshot. The last ones may be uncommitted.
+    pub log: Vec<LogEntry>,
+    /// Why acknowledged entries may be missing, one line each.
+    pub warnings: Vec<String>,
+}
+
+/// Reads everything up to the first damage. With durability `process` that includes the pinned log in `kernel_logs`, by default
+/// [`kept::DIR`]. The directory may be on a read-only file system.
+///
+/// # Errors
+/// The directory is in use, cannot be read, or belongs to another replica, configuration or durability mode.
+pub fn read(
+    dir: &Path,
+    kernel_logs: Option<&Path>,
+    mode: Durability,
+    id: ReplicaId,
+    config_hash: u64,
+) -> Result<Contents, StorageError> {
+    let files = RealFiles::open_read_only(dir)?;
+    let mut warnings = Vec::new();
+    let state = unless_damaged(StateFile::find(&files, mode, id, config_hash, Empty::Wrong), &mut warnings)?
+        .flatten();
+    let state = state.as_ref().map(StateFile::persisted);
+    let mut found =
+        Found::read(&files, Owner { id, config_hash }, state.map_or(0, |state| state.incarnation), true)?;
+    warnings.append(&mut found.warnings);
+    let is_intact = found.state == LogState::Intact;
+    let (snapshot, mut log) = found.into_log();
+    if let Some(state) = state.filter(|_| mode == Durability::Process && is_intact) {
+        let pinned = process::place(dir, kernel_logs.unwrap_or(Path::new(kept::DIR)));
+        let tail = process::read_tail(
+            &files,
+            &pinned,
+            process::last_op(snapshot.as_ref(), &log),
+            state.last_normal_view,
+        );
+        match unless_damaged(tail, &mut warnings)?.flatten() {
+            Some(tail) => log.extend(tail),
+            None => warnings.push(process::tail_lost(dir)),
+        }
+    }
+    if unless_damaged(past_file::read(&files), &mut warnings)?.is_some_and(|past| past.forgot()) {
+        warnings.push(format!(
+            "{}: the replica was recovering, so acknowledged writes may be missing",
+            dir.display()
+        ));
+    }
+    Ok(Contents { snapshot, log, warnings })
+}
+
+/// Turns damage to a metadata file into a warning: the log can be read without it.
+fn unless_damaged<T>(
+    read: Result<T, StorageError>,
+    warnings: &mut Vec<String>,
+) -> Result<Option<T>, StorageError> {
+    match read {
+        Err(StorageError::Damaged { path, reason, .. }) => {
+            warnings.push(format!("{} is damaged: {reason}", path.display()));
+            Ok(None)
+        }
+        read => read.map(Some),
+    }
+}
