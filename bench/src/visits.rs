@@ -6,7 +6,7 @@
 //! | `openraft` | that library, its members joined by TCP (`visits/raft.rs`, feature `openraft`) |
 //! | `openraft-memory` | the same members, which call each other's functions: there is no network |
 //!
-//! The service is that of the README: [`Visits`]. Each member has a virtual host of its own, except where there is no network.
+//! The service is that of the tutorial: [`Visits`]. Each member has a virtual host of its own, except where there is no network.
 //! Writers are tasks of one tokio runtime with a thread for each CPU, as a program with `#[tokio::main]` has it; openraft's
 //! members run on the same runtime. A writer writes again as soon as it has its answer.
 //!

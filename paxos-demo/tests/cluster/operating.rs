@@ -1,4 +1,4 @@
-//! `docs/operating.md`, followed literally on three virtual hosts.
+//! The procedures of the manual in `docs/`, followed literally on three virtual hosts.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -115,7 +115,7 @@ fn a_group_is_run_by_who_reads_one_page() {
     if !privileged("a_group_is_run_by_who_reads_one_page") {
         return;
     }
-    let page = page("operating.md");
+    let page = ["operating.md", "compatibility.md", "durability.md"].map(page).concat();
     let mut hosts = Hosts::new();
     let [start, ask] = &blocks(&page, "Deploy", "sh")[..2] else { panic!("two blocks") };
     let found = |hosts: &mut Hosts| {
@@ -127,7 +127,7 @@ fn a_group_is_run_by_who_reads_one_page() {
     assert_eq!(said[0].lines().count(), HOSTS);
     assert_eq!(said[1..], ["OK\n", "hello\n"]);
 
-    let upgrade = block(&page, "Upgrade, and go back", "sh");
+    let upgrade = block(&page, "Rolling upgrade", "sh");
     (0..HOSTS).for_each(|host| drop(hosts.follow(host, &upgrade)));
     hosts.await_group();
     assert_eq!(hosts.run(2, "redis-cli -p 7000 get greeting"), "hello\n");
