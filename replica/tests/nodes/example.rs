@@ -1,4 +1,4 @@
-//! The example of the front page, run as its readers do: three processes, one of which is killed.
+//! The `visits` example: three processes, one of which is killed.
 
 use std::process::Command;
 

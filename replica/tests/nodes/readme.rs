@@ -1,15 +1,29 @@
-//! The example of the project's front page is the one that is compiled as the documentation of this crate.
+//! The programs in the README and in the tutorial are copies of code that the tests compile.
 
-/// The first block of Rust in a page.
-fn example(page: &str) -> &str {
-    let (_, from) = page.split_once("```rust").expect("it has an example");
-    let (_, from) = from.split_once('\n').expect("of some lines");
-    from.split_once("```").expect("it ends").0
+#[expect(dead_code, reason = "compiled, but not run")]
+mod tutorial;
+
+/// The Rust code blocks of a Markdown page.
+fn examples(page: &str) -> Vec<&str> {
+    page.split("```rust")
+        .skip(1)
+        .map(|block| {
+            let (_attributes, code) = block.split_once('\n').expect("a code block has lines");
+            code.split_once("```").expect("a code block is closed").0
+        })
+        .collect()
+}
+
+/// The READMEs of both crates are doctests.
+#[test]
+fn the_front_page_shows_what_compiles() {
+    let front = include_str!("../../../README.md");
+    let crates = [include_str!("../../README.md"), include_str!("../../../electrode/README.md")];
+    assert_eq!(examples(front), crates.map(|page| examples(page)[0]));
+    assert!(front.lines().count() <= 145);
 }
 
 #[test]
-fn the_front_page_shows_what_compiles() {
-    let (front, own) = (include_str!("../../../README.md"), include_str!("../../README.md"));
-    assert_eq!(example(front), example(own));
-    assert!(front.lines().count() <= 120);
+fn the_tutorial_shows_what_compiles() {
+    assert_eq!(examples(include_str!("../../../docs/tutorial.md")), [include_str!("readme/tutorial.rs")]);
 }
