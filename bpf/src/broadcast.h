@@ -69,7 +69,9 @@ static __always_inline long elec_readdress(struct __sk_buff *skb, const struct e
 {
 	const __u32 l4 = elec_l4_off(), check = l4 + offsetof(struct udphdr, check);
 	__u32 *was = (__u32 *)from->addr, *now = (__u32 *)to->addr;
+	struct udphdr *udp;
 	__u8 *data, *end;
+	__u64 addresses;
 
 	/* Also makes the headers private to this copy: a clone still shares them. */
 	if (elec_params.ipv6) {
@@ -97,15 +99,25 @@ static __always_inline long elec_readdress(struct __sk_buff *skb, const struct e
 		if (data + ELEC_V6_L4 + sizeof(struct udphdr) > end)
 			return -1;
 		__builtin_memcpy(&((struct ipv6hdr *)(data + ETH_HLEN))->daddr, to->addr, 16);
-		((struct udphdr *)(data + ELEC_V6_L4))->dest = to->port_be;
+		udp = (struct udphdr *)(data + ELEC_V6_L4);
+		addresses = elec_sum_address((__u8 *)&((struct ipv6hdr *)(data + ETH_HLEN))->saddr) +
+			    elec_sum_address(to->addr);
 	} else {
 		struct iphdr *ip = (struct iphdr *)(data + ETH_HLEN);
 		__u64 sum = (__u16)~ip->check + (__u64)(__u32)~was[3] + now[3];
 
 		ip->check = ~elec_fold(sum);
 		ip->daddr = now[3];
-		((struct udphdr *)(data + ELEC_V4_L4))->dest = to->port_be;
+		udp = (struct udphdr *)(data + ELEC_V4_L4);
+		addresses = (__u64)ip->saddr + now[3];
 	}
+	udp->dest = to->port_be;
+	/*
+	 * Segmentation expects the pseudo-header sum in a GSO batch. Without TX checksum offload the batch is not
+	 * CHECKSUM_PARTIAL, so bpf_l4_csum_replace has updated the field as if it were a full checksum.
+	 */
+	if (skb->gso_size)
+		udp->check = elec_fold(addresses + bpf_htons(IPPROTO_UDP) + udp->len);
 	return 0;
 }
 

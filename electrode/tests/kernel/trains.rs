@@ -79,6 +79,41 @@ fn behind_a_device_that_cuts_it_each_prepare_is_a_packet() {
     }
 }
 
+/// Without TX checksum offload a GSO batch is not CHECKSUM_PARTIAL, yet its checksum field holds the pseudo-header sum.
+#[test]
+fn gso_batches_have_valid_checksums_with_and_without_tx_offload() {
+    if !privileged("gso_batches_have_valid_checksums_with_and_without_tx_offload") {
+        return;
+    }
+    for (family, has_keys) in
+        [(Family::V4, false), (Family::V4, true), (Family::V6, false), (Family::V6, true)]
+    {
+        let fabric = fabric(3, family);
+        (0..3).for_each(|host| fabric.pin_neighbours(host).unwrap());
+        // The switch completes partial checksums, as a NIC would.
+        (1..3).for_each(|host| fabric.set_port_tx_checksum_offload(host, false).unwrap());
+        let mut endpoints = group(&fabric, 3, |c| {
+            (c.backend, c.keys) = (Backend::Ebpf, has_keys.then(keys));
+            // The port is in the full checksum but not in the pseudo-header.
+            c.members[2].set_port(7123);
+        });
+        endpoints[0].send_trains(true);
+        for offload in [false, true] {
+            fabric.set_tx_checksum_offload(0, offload).unwrap();
+            let carried = endpoints[0].stats().unwrap().carried;
+            // Now and then a broadcast leaves as unicast packets, to detect output filters.
+            while endpoints[0].stats().unwrap().carried < carried + 2 * LENGTHS.len() as u64 {
+                commit_together(&mut endpoints, &LENGTHS);
+                assert!(endpoints[1].held().0 < 200, "the broadcast program is not used");
+            }
+            commit_together(&mut endpoints, &[64]);
+        }
+        for follower in &endpoints[1..] {
+            assert_eq!(count(follower, Verdict::DropChecksum), 0, "{family:?}, keys: {has_keys}");
+        }
+    }
+}
+
 #[test]
 fn generic_xdp_leaves_a_train_to_the_process_and_says_so() {
     if !privileged("generic_xdp_leaves_a_train_to_the_process_and_says_so") {
