@@ -12,8 +12,8 @@
 //! Elections, promises, catching up and trimming are the library's own messages, as before. What makes that right is one rule, the
 //! same for any such library: *whatever the kernel has acknowledged is in the library's log before the library makes another promise.*
 //! So the gate is frozen and drained before each message or tick by which it may do so ([`FastPath::close`]), and opened again when
-//! the library accepts entries, at exactly the length of its log ([`FastPath::open`]). An entry is op number *index*, and a ballot is a
-//! view. `docs/protocol.md` has the duties in brackets.
+//! the library's log is a prefix of its leader's, at exactly the length of that log ([`FastPath::open`]). An entry is op number *index*,
+//! and a ballot is a view. `docs/protocol.md` has the duties in brackets.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -162,6 +162,9 @@ impl FastPath {
     }
 
     /// Opens the gate if the library accepts entries, with exactly what its log holds [13].
+    ///
+    /// A follower accepts entries only after `AcceptSync` has replaced its undecided suffix with the leader's. Raft has no such phase:
+    /// an adapter for it must wait until the last entry has the current term.
     fn open(&mut self, paxos: &mut Paxos, endpoint: &mut Endpoint) -> Result<()> {
         let ballot = paxos.get_promise();
         let Some(leader) = member_of(ballot.pid).filter(|_| accepts(paxos) && self.ballot != Some(ballot))

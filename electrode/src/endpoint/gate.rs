@@ -51,6 +51,13 @@ impl Gate<'_> {
     }
 
     /// Opens as follower of `leader` in `view`, holding ops up to `last_op` (U6).
+    ///
+    /// **The caller's log up to `last_op` must be a prefix of this leader's log.** The endpoint compares op numbers only. It
+    /// acknowledges every Prepare up to `last_op` as a duplicate without delivering it, and each acknowledgement covers all earlier
+    /// ops. Opening over entries that the leader does not have can therefore lose a committed write.
+    ///
+    /// Knowing the leader is not enough. With Raft, keep the gate frozen and replicate by AppendEntries until the last entry of the
+    /// log has the current term. With Viewstamped Replication or Multi-Paxos, first install the log of the new view.
     pub fn follow(&mut self, view: View, leader: ReplicaId, last_op: OpNumber) -> Result<Epoch> {
         self.open(GateState::Follow, view, leader, last_op)
     }

@@ -29,6 +29,7 @@ mod offloads;
 mod privileges;
 mod restless;
 mod slow_path;
+mod stale_suffix;
 mod trains;
 mod two_threads;
 mod verifier;

@@ -1,6 +1,7 @@
 //! Nodes in one process, which take turns when the test says so: what their kernels do meanwhile is nobody's turn.
 
 use electrode::config::{Backend, EndpointConfig};
+use electrode::words::GateState;
 
 use super::*;
 use crate::omni::fast::RESEND;
@@ -164,4 +165,37 @@ fn what_kernels_have_acknowledged_is_the_next_leaders() {
     };
     assert!(decided > 2, "{decided}");
     assert_eq!(members[next].log(decided), members[0].log(decided));
+}
+
+/// An open gate would acknowledge the new leader's entries as duplicates of the deposed leader's undecided ones.
+#[test]
+fn the_gate_stays_frozen_until_a_stale_suffix_is_replaced() {
+    let site = Site::new(MEMBERS);
+    let Some(mut members) = group(&site) else { return };
+    decide(&mut members);
+    let [deposed, others @ ..] = &mut members[..] else { unreachable!("three") };
+    (0..5).for_each(|_| deposed.propose());
+    let stale_length = deposed.core.paxos.get_accepted_idx();
+    let since = Instant::now();
+    let next = loop {
+        assert!(since.elapsed().as_secs() < 30, "no leader is elected");
+        others.iter_mut().for_each(Member::tick);
+        (0..10).for_each(|_| others.iter_mut().for_each(|member| member.turn(Some(ReplicaId(0)))));
+        if let Some(next) = others.iter().position(|member| member.core.leads()) {
+            break next;
+        }
+    };
+    while deposed.core.paxos.get_promise() != others[next].core.paxos.get_promise() {
+        assert!(since.elapsed().as_secs() < 30, "the new ballot does not arrive");
+        deposed.turn(None);
+    }
+    assert_eq!(deposed.core.paxos.get_accepted_idx(), stale_length);
+    assert_eq!(deposed.endpoint.gate().state(), GateState::Frozen);
+
+    members.swap(0, next + 1);
+    decide(&mut members);
+    let length = members[0].core.paxos.get_accepted_idx();
+    assert!(length < stale_length);
+    assert_eq!(members[next + 1].endpoint.held(), OpNumber(length as u64));
+    assert_eq!(members[next + 1].log(length), members[0].log(length));
 }
