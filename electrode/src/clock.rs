@@ -7,6 +7,12 @@ use std::time::{Duration, Instant};
 /// A yield that takes longer has let somebody else run.
 const YIELD_CONTENDED: Duration = Duration::from_micros(5);
 
+/// Allowance for the lag of the kernel programs' coarse clock behind [`monotonic_ns`].
+///
+/// The coarse clock is updated once per tick, and only by whole ticks, so it lags by up to two. This covers two ticks at `HZ=100`
+/// while the clock is slewed.
+pub const COARSE_LAG_NS: u64 = 25_000_000;
+
 /// CLOCK_MONOTONIC in nanoseconds.
 pub fn monotonic_ns() -> u64 {
     read(libc::CLOCK_MONOTONIC)

@@ -438,7 +438,7 @@ impl Endpoint {
 
     /// U9: CLOCK_MONOTONIC nanoseconds of the last valid packet of the leader that said something new, whoever
     /// absorbed it: ops beyond all that it had prepared, or one Commit more. Packets that somebody sends again do
-    /// not count.
+    /// not count. The kernel's timestamps can be early by [`COARSE_LAG_NS`](crate::clock::COARSE_LAG_NS).
     pub fn last_leader_ns(&self) -> u64 {
         self.last_leader_ns.max(self.path.last_leader_ns())
     }

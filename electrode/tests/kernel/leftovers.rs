@@ -211,10 +211,11 @@ fn filters_of_an_earlier_life_are_waited_for() {
     let child = Victim::start(&fabric, 2, 1, Attachment::Clsact);
     child.kill_guards();
     child.kill();
+    ways.push((Backend::Ebpf, TcMechanism::Clsact));
     for (backend, tc) in ways {
         let before_ns = open(Backend::Udp(UdpSend::Mmsg), TcMechanism::Auto).now_ns();
-        // The lease is half a second, and began before that.
-        assert!(open(backend, tc).earlier_life_ends_ns() >= before_ns + 500_000_000, "{backend:?}");
+        // The lease is half a second, and began before that. The filter's clock can lag by two ticks of 10 ms.
+        assert!(open(backend, tc).earlier_life_ends_ns() >= before_ns + 520_000_000, "{backend:?}");
     }
 }
 

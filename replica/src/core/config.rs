@@ -179,7 +179,7 @@ impl ReplicaConfig {
             kernel_answers: false,
             takes_trains: false,
             follower_reads: false,
-            clock_step_ns: 10 * MS,
+            clock_step_ns: electrode::clock::COARSE_LAG_NS,
             step_down_ns: 600 * MS,
             view_change_timeout_ns: 300 * MS,
             formation_timeout_ns: 3000 * MS,

@@ -15,8 +15,11 @@ use crate::core::plant::Plant;
 use crate::machine::StateMachine;
 use electrode::types::{OpNumber, ReplicaId, View};
 
-/// What the clocks of two machines may differ by while a lease lasts: this part of it. It is far more than clocks do.
-const DRIFT: u64 = 16;
+/// A lease is shorter than its grants by one part in this many.
+///
+/// NTP daemons slew CLOCK_MONOTONIC: chrony by up to 1/12 by default, and the kernel's tick adjustment allows 1/10. If the leader's
+/// clock is slow by `r` and a follower's is fast by `r`, the lease may last `(1 - r) / (1 + r)` of the grant. 4/5 covers `r` = 1/9.
+const DRIFT: u64 = 5;
 
 /// What this replica owes to the leader that it followed last. Once it follows another one, or leads, that is over: no view begins while
 /// a lease lasts.
@@ -170,7 +173,7 @@ impl<M: StateMachine> Replica<M> {
             let from = if self.config.plants.has(Plant::P18) { self.now } else { sent_at };
             let margin = if self.config.plants.has(Plant::P26) { 0 } else { vow / DRIFT };
             lease.until = lease.until.max(from + vow - margin);
-            lease.renew_at = sent_at + vow / 2;
+            lease.renew_at = sent_at + (vow - margin) / 2;
             (lease.evidence, lease.is_wanted) = (None, false);
         } else if self.now >= sent_at + vow_ns_max {
             // Too many members know of no vows, or are gone.

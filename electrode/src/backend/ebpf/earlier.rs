@@ -1,6 +1,6 @@
 //! What an earlier life of a member may have left on the hooks.
 
-use super::LEASE_NS;
+use super::LEASE_EXPIRY_NS;
 use crate::error::{Error, Result};
 use crate::net::{Interface, RawTc};
 
@@ -9,7 +9,7 @@ use crate::net::{Interface, RawTc};
 /// clock; 0 if there are none. To be asked before there are any of our own.
 pub(crate) fn earlier_filters_end_ns() -> u64 {
     // What cannot be seen may be there.
-    if has_filters().unwrap_or(true) { crate::clock::monotonic_ns() + LEASE_NS } else { 0 }
+    if has_filters().unwrap_or(true) { crate::clock::monotonic_ns() + LEASE_EXPIRY_NS } else { 0 }
 }
 
 /// Whether any interface of this network namespace has filters of ours.

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::hooks::Hooks;
-use super::{Ebpf, LEASE_NS, sum_counters};
+use super::{Ebpf, LEASE_EXPIRY_NS, LEASE_NS, sum_counters};
 use crate::abi::Verdict;
 use crate::auth::Keys;
 use crate::backend::{Answering, FastPath, Heard, Logged, Opening, Reattached, RoundSlot, Wake, shared};
@@ -105,7 +105,7 @@ impl FastPath for Ebpf {
 
     fn earlier_life_ends_ns(&self) -> u64 {
         // Links end with their process; a filter on a clsact qdisc stays until its lease is over.
-        if self.leased { self.opened_ns + LEASE_NS } else { self.opened_ns }
+        if self.leased { self.opened_ns + LEASE_EXPIRY_NS } else { self.opened_ns }
     }
 
     fn expect_incarnation(&mut self, peer: ReplicaId, incarnation: u32) {

@@ -43,6 +43,8 @@ const CARRIER_V6: Ipv6Addr = Ipv6Addr::new(0xff12, 0, 0, 0, 0, 0, 0x454c, 0x4342
 const BUSY_PATIENCE: Duration = Duration::from_millis(1);
 /// How long the gate stays usable without being renewed, where programs can outlive us (F2).
 const LEASE_NS: u64 = 500_000_000;
+/// Time from the last renewal until the programs, which read the coarse clock, see the lease as expired.
+const LEASE_EXPIRY_NS: u64 = LEASE_NS + crate::clock::COARSE_LAG_NS;
 
 /// The carrier's address for an endpoint's family.
 pub(crate) fn carrier_address(own: SocketAddr) -> SocketAddr {

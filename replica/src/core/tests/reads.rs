@@ -148,9 +148,29 @@ fn a_leader_reads_by_itself_while_a_quorum_owes_it_that() {
     let mut replica = lending([300; 4]);
     acknowledged(&mut replica, &[1, 3]);
     // 300 ms after the op left, less what clocks may differ by.
-    assert!(is_read_at(&mut replica, 1101, 2) && is_read_at(&mut replica, 1281, 3));
-    assert!(!is_read_at(&mut replica, 1282, 4), "the next op is not acknowledged yet");
+    assert!(is_read_at(&mut replica, 1101, 2) && is_read_at(&mut replica, 1239, 3));
+    assert!(!is_read_at(&mut replica, 1240, 4), "the next op is not acknowledged yet");
     assert_eq!(replica.status().counters.reads_by_lease, 2);
+}
+
+/// The worst case: the leader's clock is slow, the followers' are fast, and their kernels' timestamps are two 10 ms ticks old.
+#[test]
+fn a_lease_ends_before_its_grants_despite_slew_and_coarse_clock_lag() {
+    for grant_ms in [40, 100, 300] {
+        let follower = following_with(ReplicaConfig { vow_ns: grant_ms * MS, ..promising(1, 5) });
+        let mut leader = lending([follower.own_vow() / MS; 4]);
+        acknowledged(&mut leader, &[1, 3]);
+        leader.read_by_lease(1100 * MS);
+        // Chrony's default limit is 1/12, and that of the kernel's tick adjustment is 1/10.
+        for slew in [12, 10] {
+            let lease_ns = (leader.lease_until() - 1000 * MS) * slew / (slew - 1);
+            let grant_ns = grant_ms * MS * slew / (slew + 1) - 20 * MS;
+            assert!(
+                lease_ns <= grant_ns,
+                "slew 1/{slew}: a lease of {lease_ns} ns, a grant of {grant_ns} ns"
+            );
+        }
+    }
 }
 
 /// A leader that only reads would otherwise show for long what has expired.
@@ -175,8 +195,8 @@ fn what_time_has_changed_is_read_after_an_op() {
 fn a_lease_is_as_long_as_the_shortest_vow_that_it_takes() {
     let mut replica = lending([300, 100, 200, 300]);
     acknowledged(&mut replica, &[1, 2, 3]);
-    assert!(is_read_at(&mut replica, 1187, 2), "two suffice, and the two longest are of 200 ms");
-    assert!(!is_read_at(&mut replica, 1188, 3));
+    assert!(is_read_at(&mut replica, 1159, 2), "two suffice, and the two longest are of 200 ms");
+    assert!(!is_read_at(&mut replica, 1160, 3));
 }
 
 #[test]
@@ -209,14 +229,14 @@ fn a_lease_ends_when_a_member_lives_another_life() {
 fn a_lease_is_renewed_before_it_ends() {
     let mut replica = lending([300; 4]);
     acknowledged(&mut replica, &[1, 3]);
-    assert!(is_read_at(&mut replica, 1149, 2));
-    ask(&mut replica, 1151 * MS, 8, READ | 3, &get());
-    replica.read_by_lease(1151 * MS);
+    assert!(is_read_at(&mut replica, 1119, 2));
+    ask(&mut replica, 1121 * MS, 8, READ | 3, &get());
+    replica.read_by_lease(1121 * MS);
     let actions = drain(&mut replica);
     assert_eq!((prepares(&actions), replies(&actions).len()), (vec![(2, 2)], 1));
     replica.on_quorum(1160 * MS, op(2));
     [1, 3].into_iter().for_each(|peer| replica.on_acked(id(peer), op(2)));
-    assert!(is_read_at(&mut replica, 1400, 4));
+    assert!(is_read_at(&mut replica, 1350, 4));
     // Nobody reads: nothing is sent.
     replica.on_tick(2000 * MS);
     assert_eq!(prepares(&drain(&mut replica)), []);
