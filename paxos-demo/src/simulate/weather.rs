@@ -28,7 +28,7 @@ impl Odds {
 /// Payload of a plain frame, and of a jumbo frame.
 pub(super) const PAYLOAD_BYTES: [usize; 2] = [256, 700];
 /// By how many thousandths a clock is fast or slow: two differ by nearly as much as leases allow for (L12).
-const DRIFT: u64 = 30;
+const DRIFT: u64 = 100;
 
 const YEAR_MS: i64 = 365 * 86_400_000;
 
