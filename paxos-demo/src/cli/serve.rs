@@ -1,7 +1,7 @@
 //! `paxos-demo replica`: one replica as a process.
 
 use std::net::{SocketAddr, TcpListener};
-use std::path::{Path, PathBuf};
+use std::path::{Path, PathBuf, absolute};
 use std::time::Duration;
 
 use electrode::config::{EndpointConfig, TcMechanism};
@@ -191,6 +191,13 @@ pub fn run_replica(args: &ReplicaArgs) -> Result<(), ServeError> {
             .map_err(|e| ServeError::Netns { path: path.clone(), reason: e.to_string() })?;
     }
     privileges::prepare(args.user.as_deref())?;
+    // Files are opened as the final user, and before the endpoint: attaching can reset the NIC, and a supervisor repeats a failed start.
+    let passwords = args.resp_passwords.as_deref().map(Passwords::in_file).transpose()?.unwrap_or_default();
+    let certificate = args.resp_cert.as_deref().zip(args.resp_key.as_deref());
+    let certificate =
+        certificate.map(|(certificate, key)| Certificate::load(certificate, key)).transpose()?;
+    let unix = args.resp_unix.as_deref().filter(|path| !awaits_data_dir(path, args.data_dir.as_deref()));
+    let unix = unix.map(listen_at).transpose()?;
     let others = (config.durability == Durability::Memory).then(|| Client::open(group.clone())).transpose();
     let leave = others
         .and_then(|others| leave::attend(signals, args.id.into(), others))
@@ -238,21 +245,16 @@ pub fn run_replica(args: &ReplicaArgs) -> Result<(), ServeError> {
         crate::metrics::serve(listener, monitor, group.clone(), usize::from(args.id))
             .map_err(|source| ServeError::Io { what: "serving metrics", source })?;
     }
-    // As whoever the replica runs as from now on.
-    let passwords = args.resp_passwords.as_deref().map(Passwords::in_file).transpose()?.unwrap_or_default();
-    let certificate = args.resp_cert.as_deref().zip(args.resp_key.as_deref());
-    let certificate =
-        certificate.map(|(certificate, key)| Certificate::load(certificate, key)).transpose()?;
-    let unix = args.resp_unix.as_deref().map(|path| {
-        UnixDoor::at(path).map_err(|source| ServeError::ListenAt { path: path.to_owned(), source })
-    });
+    let unix = match (unix, &args.resp_unix) {
+        (None, Some(path)) => Some(listen_at(path)?),
+        (unix, _) => unix,
+    };
     let limits = Limits {
         connections: args.resp_connections as usize,
         input_bytes: (args.resp_buffers as usize) << 20,
         argument_bytes: args.resp_argument_bytes as usize,
     };
-    let doors =
-        Doors { tcp: resp, tls: resp_tls.zip(certificate), unix: unix.transpose()?, passwords, limits };
+    let doors = Doors { tcp: resp, tls: resp_tls.zip(certificate), unix, passwords, limits };
     let is_open = doors.tcp.is_some() || doors.tls.is_some() || doors.unix.is_some();
     let look_for = Duration::from_micros(config.timeouts.busy_poll_us);
     let hatch = if is_open { Some(driver.open_hatch(look_for)?) } else { None };
@@ -263,6 +265,16 @@ pub fn run_replica(args: &ReplicaArgs) -> Result<(), ServeError> {
     let mut driver = driver.run_shared(&leave.stop)?;
     driver.serve_until(|| resp.as_ref().is_none_or(Server::close), &leave.hurry)?;
     Ok(driver.depart(&leave.hurry)?)
+}
+
+fn listen_at(path: &Path) -> Result<UnixDoor, ServeError> {
+    UnixDoor::at(path).map_err(|source| ServeError::ListenAt { path: path.to_owned(), source })
+}
+
+/// Whether the directory of `file` is missing and will be created along with the data directory.
+fn awaits_data_dir(file: &Path, data_dir: Option<&Path>) -> bool {
+    let (Ok(file), Some(Ok(data_dir))) = (absolute(file), data_dir.map(absolute)) else { return false };
+    file.parent().is_some_and(|dir| data_dir.starts_with(dir) && !dir.exists())
 }
 
 /// What the command line says of the endpoint.

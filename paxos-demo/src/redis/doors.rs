@@ -76,7 +76,7 @@ impl Doors {
 #[derive(Debug)]
 pub struct UnixDoor {
     listener: std::os::unix::net::UnixListener,
-    path: PathBuf,
+    file: Remains,
 }
 
 impl UnixDoor {
@@ -91,12 +91,12 @@ impl UnixDoor {
         if is_left(path) {
             std::fs::remove_file(path)?;
         }
-        Ok(Self { listener: UnixListener::bind(path)?, path: path.to_owned() })
+        Ok(Self { listener: UnixListener::bind(path)?, file: Remains(path.to_owned()) })
     }
 
     fn open(self) -> io::Result<(UnixListener, Remains)> {
         self.listener.set_nonblocking(true)?;
-        Ok((UnixListener::from_std(self.listener)?, Remains(self.path)))
+        Ok((UnixListener::from_std(self.listener)?, self.file))
     }
 }
 

@@ -429,6 +429,39 @@ fn a_file_is_no_data_directory() {
     }
 }
 
+/// The replica's UDP port is taken, so a start that gets as far as the endpoint fails with that error.
+#[test]
+fn files_are_validated_before_the_endpoint_is_opened() {
+    let temp = tempfile::tempdir().unwrap();
+    let path = |name: &str| temp.path().join(name).to_str().unwrap().to_owned();
+    let [config, data, missing, socket] = ["cluster.toml", "data", "missing/file", "redis.sock"].map(path);
+    let taken = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+    let address = taken.local_addr().unwrap();
+    paxos_demo::config::ClusterConfig::new(1, vec![address]).save(config.as_ref()).unwrap();
+    let fail = |options: &[&str]| {
+        let replica = ["replica", "--bootstrap", "--id", "0", "--config", &config, "--data-dir", &data];
+        let output = run(&[&replica, options].concat());
+        assert_eq!(output.status.code(), Some(1));
+        stderr(&output)
+    };
+    for options in [
+        &["--resp", "127.0.0.1:0", "--resp-passwords", &missing][..],
+        &["--resp-tls", "127.0.0.1:0", "--resp-cert", &missing, "--resp-key", &missing],
+        &["--resp-unix", &missing],
+    ] {
+        let error = fail(options);
+        assert!(error.contains(&missing), "{options:?}: {error}");
+        assert!(!std::fs::exists(&data).unwrap(), "{options:?}");
+    }
+    // The second socket is in the data directory, which does not exist yet.
+    for socket in [socket, path("data/redis.sock")] {
+        let error = fail(&["--resp-unix", &socket]);
+        assert!(error.contains(&address.to_string()), "{error}");
+        assert!(!std::fs::exists(&socket).unwrap(), "a failed start leaves {socket} behind");
+        std::fs::remove_dir_all(&data).unwrap();
+    }
+}
+
 #[test]
 fn a_taken_port_is_an_error_with_advice() {
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
