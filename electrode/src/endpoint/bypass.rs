@@ -1,9 +1,10 @@
 //! Whether the members' packets still meet the ingress program, and in a form that it takes. Somebody may take it off, make its
 //! interface again, give the address to another one, or put a program in front that ends the line. Everything works on then, but
-//! slowly: what no program takes, user space does. Programs that are gone are attached again, those that the address has left follow
-//! it, and one that `auto` put at XDP leaves it once there are VLANs.
+//! slowly: what no program takes, user space does. Programs that are gone are attached again, and those that the address has left
+//! follow it.
 
 use super::Endpoint;
+use super::drops::DropMonitor;
 use super::open::{may_take_joined, multicast_options};
 use crate::abi::Verdict;
 use crate::backend::Reattached;
@@ -29,6 +30,7 @@ pub(super) struct Bypass {
     reason: Option<String>,
     /// Looks in a row at which a leader's program could copy for nobody.
     alone: u32,
+    drops: DropMonitor,
 }
 
 /// Packets for this endpoint that the program leaves to the stack because of how they come.
@@ -52,7 +54,7 @@ fn is_of_use(verdict: Verdict) -> bool {
 
 impl Endpoint {
     /// Why the kernel's fast path is not in use although it was opened, as far as can be seen from here. It takes a second or so
-    /// to be noticed, and some packets of other members.
+    /// to be noticed, and some packets of other members. It also reports a fast path that steadily drops members' packets.
     pub fn bypassed(&self) -> Option<&str> {
         let lost = "broadcasts leave without meeting the program that copies them, and go out one by one: another program, or a \
                     filter, takes them first";
@@ -62,7 +64,7 @@ impl Endpoint {
             let is_alone = self.bypass.alone >= LOOKS;
             self.carriers.are_lost().then_some(lost).or_else(|| is_alone.then_some(alone))
         };
-        self.bypass.reason.as_deref().or_else(egress)
+        self.bypass.reason.as_deref().or_else(egress).or(self.bypass.drops.report())
     }
 
     /// Whether frames of other VLANs may pass for the members' own: the ingress program is at XDP, as was asked for, VLAN devices
@@ -101,6 +103,7 @@ impl Endpoint {
         let copies = self.state == GateState::Lead && self.path.carriers_met().is_some();
         let is_alone = copies && !self.config.peers().is_empty() && self.reached_by_carrier().is_empty();
         let bypass = &mut self.bypass;
+        bypass.drops.sample(judged, |dropped| count(&|verdict| verdict == dropped));
         if judged > bypass.judged {
             (bypass.missed, bypass.reason, bypass.unfit) = (0, None, unfit);
         } else {

@@ -9,6 +9,7 @@ mod answers;
 mod async_endpoint;
 mod bypass;
 mod carriers;
+mod drops;
 mod follower;
 mod gate;
 mod hearing;

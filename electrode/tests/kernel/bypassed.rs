@@ -2,7 +2,8 @@
 
 use std::time::Instant;
 
-use crate::common::actor::Actor;
+use crate::common::actor::{Actor, Prepare};
+use crate::common::capture::inject;
 use crate::common::foreign::{Foreign, command};
 use crate::common::group::{Seen, open};
 use crate::common::hosts::{DEADLINE, fabric};
@@ -10,6 +11,7 @@ use crate::common::{has_tcx, privileged};
 use electrode::Endpoint;
 use electrode::config::Backend;
 use electrode::fabric::{Fabric, Family, NetNs};
+use electrode::model::frame::{self, Checksum};
 use electrode::types::{OpNumber, ReplicaId, View};
 
 /// A leader at host 0, and what it and its follower at host 1 have done.
@@ -134,4 +136,23 @@ fn an_address_that_goes_to_another_interface_takes_the_programs_along() {
     let before = logged(&pair.follower);
     pair.work_until("the fast path", |follower| logged(follower) > before);
     pair.work_until("its end", |follower| follower.bypassed().is_none());
+}
+
+/// Valid packets keep arriving between the corrupt ones, as retransmissions do.
+#[test]
+fn steady_checksum_drops_are_reported_until_they_stop() {
+    if !privileged("steady_checksum_drops_are_reported_until_they_stop") {
+        return;
+    }
+    let fabric = fabric(2, Family::V4);
+    let mut pair = Pair::new(&fabric);
+    let macs = [0, 1].map(|host| fabric.host(host).mac());
+    let (from, to) = (pair.leader.socket.local_addr().unwrap(), pair.follower.local_addr());
+    let mut corrupt = [frame::build(macs, from, to, &pair.leader.datagram(&Prepare::op(1)), Checksum::Full)];
+    *corrupt[0].last_mut().unwrap() ^= 1;
+    pair.work_until("the report", |follower| {
+        inject(fabric.host(0).netns(), fabric.host(0).interface(), &corrupt);
+        follower.bypassed().is_some_and(|why| why.contains("drop_checksum"))
+    });
+    pair.work_until("the end of the report", |follower| follower.bypassed().is_none());
 }

@@ -1,0 +1,86 @@
+//! Detects that the kernel programs steadily drop members' packets. Retransmission hides such drops, at a fraction of the throughput.
+
+use crate::abi::Verdict;
+
+/// Drops that no healthy network causes, each with its report.
+const CAUSES: [(Verdict, &str); 2] = [
+    (
+        Verdict::DropChecksum,
+        "packets from members keep arriving with wrong UDP checksums and are dropped (drop_checksum). Check the links and the \
+         sender's offloads (`ethtool -k`): a leader of an earlier release needs TX checksum offload",
+    ),
+    (
+        Verdict::DropAckFailed,
+        "the kernel program keeps failing to build acknowledgements (drop_ack_failed). Check for memory pressure, and use \
+         `--hook tc` instead of XDP",
+    ),
+];
+
+/// An interval is lossy if at least one packet in this many is dropped.
+const LOSSY_ONE_IN: u64 = 100;
+/// A lossy interval raises the score by one and any other lowers it. The report starts at this score and ends at zero.
+const SCORE_MAX: u32 = 3;
+
+#[derive(Debug, Default)]
+pub(super) struct DropMonitor {
+    /// Counter values at the last sample.
+    packets: u64,
+    dropped: [u64; CAUSES.len()],
+    score: u32,
+    report: Option<&'static str>,
+}
+
+impl DropMonitor {
+    /// Ends an interval. `packets` is the ingress program's total so far, and `count` gives the total of one verdict.
+    pub fn sample(&mut self, packets: u64, count: impl Fn(Verdict) -> u64) {
+        let packets = packets.saturating_sub(std::mem::replace(&mut self.packets, packets));
+        let mut cause = None;
+        for ((verdict, report), before) in CAUSES.into_iter().zip(&mut self.dropped) {
+            let total = count(verdict);
+            let dropped = total.saturating_sub(std::mem::replace(before, total));
+            if dropped > 0 && dropped * LOSSY_ONE_IN >= packets {
+                cause.get_or_insert(report);
+            }
+        }
+        self.score =
+            if cause.is_some() { SCORE_MAX.min(self.score + 1) } else { self.score.saturating_sub(1) };
+        if matches!(self.score, 0 | SCORE_MAX) {
+            self.report = cause;
+        }
+    }
+
+    /// The cause of steady drops, with advice for the operator.
+    pub fn report(&self) -> Option<&'static str> {
+        self.report
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The intervals after which there is a report, given the drops among 1,000 packets in each.
+    fn reported(verdict: Verdict, drops: &[u64]) -> Vec<usize> {
+        let mut monitor = DropMonitor::default();
+        let has_report = |interval: &usize| {
+            let total = drops[..=*interval].iter().sum();
+            monitor.sample(1000 * (*interval as u64 + 1), |asked| if asked == verdict { total } else { 0 });
+            monitor.report().is_some()
+        };
+        (0..drops.len()).filter(has_report).collect()
+    }
+
+    #[test]
+    fn steady_drops_are_reported_without_flapping() {
+        for (verdict, _) in CAUSES {
+            assert_eq!(reported(verdict, &[10, 10, 10, 0, 10, 0, 0, 0]), [2, 3, 4, 5, 6]);
+        }
+    }
+
+    #[test]
+    fn bursts_and_rare_drops_are_not_reported() {
+        assert!(reported(Verdict::DropChecksum, &[900, 900, 0, 0, 900, 0]).is_empty());
+        assert!(reported(Verdict::DropChecksum, &[9; 10]).is_empty());
+        assert!(reported(Verdict::DropLogged, &[900; 10]).is_empty());
+    }
+}
