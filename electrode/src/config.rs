@@ -69,10 +69,11 @@ impl std::str::FromStr for Backend {
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Hook {
-    /// Native XDP where the driver has it, TC ingress on virtual devices.
+    /// TC ingress, on every device.
     #[default]
     Auto,
-    /// Native XDP.
+    /// Native XDP. It affects all traffic of the interface: many drivers reset their rings at each attach and detach, and
+    /// virtio-net turns receive offloads off.
     Xdp,
     /// Generic XDP.
     XdpGeneric,

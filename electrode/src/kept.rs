@@ -10,6 +10,9 @@ use crate::error::{Error, Result};
 use crate::types::{OpNumber, View};
 
 /// Where replicas keep theirs, each in a directory of its own: on the BPF file system that every system with systemd has.
+///
+/// A container must bind-mount the host's BPF file system. One that is mounted inside the container is destroyed with it, and so
+/// are the pinned logs.
 pub const DIR: &str = "/sys/fs/bpf/electrode";
 
 /// Whether [`DIR`] can be made: whether the machine has mounted a BPF file system there.
@@ -18,6 +21,17 @@ pub fn has_place() -> bool {
     return Path::new(DIR).parent().is_some_and(crate::backend::ebpf::kept::is_bpf);
     #[cfg(not(feature = "ebpf"))]
     false
+}
+
+/// Checks that a log can be pinned at `log`.
+pub(crate) fn check(log: &Path) -> Result<()> {
+    #[cfg(feature = "ebpf")]
+    return crate::backend::ebpf::kept::check(log);
+    #[cfg(not(feature = "ebpf"))]
+    {
+        let _ = log;
+        Ok(())
+    }
 }
 
 /// A log in [`DIR`].

@@ -253,7 +253,8 @@ pub trait FastPath: Send {
         false
     }
 
-    /// Moves the ingress program from XDP to TC. Where that cannot be it is off, and the socket gets everything.
+    /// Never called. Kept for implementations written against earlier releases.
+    #[cfg(feature = "simulation")]
     fn leave_xdp(&mut self, _find: &dyn Fn() -> Result<Interface>) -> Option<Reattached> {
         None
     }

@@ -8,7 +8,6 @@ use super::drops::DropMonitor;
 use super::open::{may_take_joined, multicast_options};
 use crate::abi::Verdict;
 use crate::backend::Reattached;
-use crate::config::Hook;
 use crate::net::{Interface, joins_received};
 use crate::words::GateState;
 
@@ -68,25 +67,9 @@ impl Endpoint {
     }
 
     /// Whether frames of other VLANs may pass for the members' own: the ingress program is at XDP, as was asked for, VLAN devices
-    /// stand on its interface, and cards take their tags off before XDP. Where `auto` chose XDP the program leaves it instead.
+    /// stand on its interface, and cards take their tags off before XDP.
     pub fn mistakes_vlans(&self) -> bool {
-        self.config.hook != Hook::Auto && self.path.mistakes_vlans()
-    }
-
-    /// Looks for VLANs that came after the hook was chosen.
-    pub(super) fn look_for_vlans(&mut self) {
-        if self.config.hook == Hook::Auto && self.path.mistakes_vlans() {
-            self.leave_xdp();
-        }
-    }
-
-    fn leave_xdp(&mut self) {
-        let config = &self.config;
-        let Some(again) = self.path.leave_xdp(&|| Interface::carrying(config)) else { return };
-        if again.to.is_some() {
-            (self.choice.hook, self.choice.reason) = (Hook::Tc.name(), Some(again.reason.clone()));
-        }
-        self.bypass.reason = Some(self.settle(again));
+        self.path.mistakes_vlans()
     }
 
     /// Compares what the program judged with what arrived, where it counts anything.
@@ -154,6 +137,3 @@ impl Endpoint {
         again.reason
     }
 }
-
-#[cfg(all(test, feature = "fabric", feature = "ebpf"))]
-mod tests;

@@ -394,8 +394,6 @@ impl Endpoint {
             self.look_at = now + LOOK_INTERVAL_NS;
             self.paths.look(&self.config);
             self.look_for_bypass();
-            // Then, for what was judged before a move says nothing about what comes after it.
-            self.look_for_vlans();
             // A simulated network has no filters.
             if self.wait.is_some() {
                 self.refusals.ask_anew();

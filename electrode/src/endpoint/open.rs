@@ -4,6 +4,7 @@ use std::fmt;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use socket2::Socket;
@@ -53,12 +54,21 @@ impl Endpoint {
     /// Only this needs capabilities ([`crate::privileges::NEEDED`], and with sockets none): once the endpoint is
     /// open, all may be dropped ([`crate::privileges::drop_all`]), and it works and closes as before.
     pub fn open(config: EndpointConfig) -> Result<Self> {
-        Self::open_on(config, Interface::carrying)
+        Self::open_on(config, None, Interface::carrying)
     }
 
-    /// The same; `find` looks for the interface.
-    pub(super) fn open_on(
+    /// [`Endpoint::open`] followed by [`Endpoint::keep_log`], except that an unusable `log` directory is refused before any program
+    /// is attached.
+    pub fn open_with_pinned_log(config: EndpointConfig, log: &Path) -> Result<Self> {
+        let mut endpoint = Self::open_on(config, Some(log), Interface::carrying)?;
+        endpoint.keep_log(log)?;
+        Ok(endpoint)
+    }
+
+    /// Opens on the interface that `find` returns. `log` is validated if the kernel will log.
+    fn open_on(
         config: EndpointConfig,
+        log: Option<&Path>,
         find: impl FnOnce(&EndpointConfig) -> Result<Interface>,
     ) -> Result<Self> {
         config.validate()?;
@@ -75,13 +85,22 @@ impl Endpoint {
 
         // Before there are any of our own.
         let earlier_filters_end_ns = earlier_filters_end_ns();
+        // An unusable log directory is a configuration error, and no reason to fall back to UDP.
+        let mut may_fall_back = config.backend == Backend::Auto;
+        let check_log = || match log {
+            Some(log) if config.offloads.fast_ack => {
+                crate::kept::check(log).inspect_err(|_| may_fall_back = false)
+            }
+            _ => Ok(()),
+        };
         let (path, choice): (Box<dyn FastPath>, Choice) = match config.backend {
             Backend::Udp(send) => udp(&config, send, None)?,
-            Backend::Ebpf => ebpf(&config, &interface, &socket, payload_bytes_max)?,
-            Backend::Auto => match ebpf(&config, &interface, &socket, payload_bytes_max) {
-                Ok(opened) => opened,
-                Err(e) => udp(&config, UdpSend::Mmsg, Some(e.to_string()))?,
-            },
+            Backend::Ebpf | Backend::Auto => {
+                match ebpf(&config, &interface, &socket, payload_bytes_max, check_log) {
+                    Err(e) if may_fall_back => udp(&config, UdpSend::Mmsg, Some(e.to_string()))?,
+                    opened => opened?,
+                }
+            }
         };
         let mut group_socket = match config.backend {
             Backend::Udp(UdpSend::Multicast) => Some(join_group(&config, &interface, &socket)?),
@@ -240,9 +259,10 @@ fn ebpf(
     interface: &Interface,
     socket: &BatchSocket,
     payload_bytes_max: usize,
+    before_attach: impl FnOnce() -> Result<()>,
 ) -> Result<(Box<dyn FastPath>, Choice)> {
     use crate::backend::ebpf::{Ebpf, carrier_address};
-    use crate::config::TcMechanism;
+    use crate::config::{Hook, TcMechanism};
     use crate::net::is_local;
     use crate::probe::{TCX, kernel_at_least};
 
@@ -276,14 +296,20 @@ fn ebpf(
         TcMechanism::Auto => TcMechanism::Clsact,
         chosen => chosen,
     };
-    let ebpf = Ebpf::open(config, interface, cookie, payload_bytes_max, tc)?;
-    let (hook, note) = ebpf.hook();
-    let choice = Choice { backend: "ebpf", hook: hook.name(), reason: note.map(str::to_owned) };
+    let ebpf = Ebpf::open(config, interface, cookie, payload_bytes_max, tc, before_attach)?;
+    let reason = (config.hook == Hook::Auto).then(|| "the default hook".to_owned());
+    let choice = Choice { backend: "ebpf", hook: ebpf.hook().name(), reason };
     Ok((Box::new(ebpf), choice))
 }
 
 #[cfg(not(feature = "ebpf"))]
-fn ebpf(_: &EndpointConfig, _: &Interface, _: &BatchSocket, _: usize) -> Result<(Box<dyn FastPath>, Choice)> {
+fn ebpf(
+    _: &EndpointConfig,
+    _: &Interface,
+    _: &BatchSocket,
+    _: usize,
+    _: impl FnOnce() -> Result<()>,
+) -> Result<(Box<dyn FastPath>, Choice)> {
     Err(crate::probe::missing().expect("a build without kernel programs misses them"))
 }
 
@@ -375,6 +401,29 @@ pub(super) fn watch(epoll: &OwnedFd, source: BorrowedFd<'_>) -> io::Result<()> {
 mod tests {
     use super::*;
     use crate::config::Hook;
+
+    #[cfg(all(feature = "fabric", feature = "ebpf"))]
+    #[test]
+    fn a_nic_gets_native_xdp_only_on_request() {
+        use crate::fabric::{Fabric, FabricConfig};
+
+        let Ok(fabric) = Fabric::new(FabricConfig { hosts: 2, ..FabricConfig::default() }) else {
+            electrode_testkit::skip("a_nic_gets_native_xdp_only_on_request", "it needs root");
+            return;
+        };
+        let members: Vec<SocketAddr> = (0..2).map(|host| (fabric.host(host).addr(), 7000).into()).collect();
+        for (id, hook, expected) in [(0, Hook::Auto, ("tc", 0)), (1, Hook::Xdp, ("xdp", 1))] {
+            let mut config = EndpointConfig::new(members.clone(), ReplicaId(id));
+            (config.backend, config.hook) = (Backend::Ebpf, hook);
+            // A veth has native XDP, and without its kind it looks like hardware.
+            let nic = |config: &_| Ok(Interface { kind: None, ..Interface::carrying(config)? });
+            let open = || {
+                let endpoint = Endpoint::open_on(config, None, nic).unwrap();
+                (endpoint.choice().hook, Interface::carrying(&endpoint.config).unwrap().xdp.len())
+            };
+            assert_eq!(fabric.host(id.into()).netns().run(open).unwrap(), expected);
+        }
+    }
 
     #[test]
     fn nothing_is_joined_in_front_of_a_program() {

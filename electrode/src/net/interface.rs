@@ -115,18 +115,6 @@ impl Interface {
         self.loopback || self.kind.as_deref() == Some("dummy")
     }
 
-    /// Why TC is the hook for an interface by its nature, if it is: virtual devices rebuild every packet for
-    /// XDP, so that TC is the faster hook where there is no hardware.
-    ///
-    /// A card takes the tags of VLANs off before XDP sees the frames, so that nobody could tell whose they are.
-    pub(crate) fn prefers_tc(&self) -> Option<String> {
-        let virtual_device =
-            self.kind.as_deref().map(|kind| format!("{} is a virtual device ({kind})", self.name));
-        let vlans = || format!("{} carries VLANs, whose tags XDP may not see", self.name);
-        let carries_vlans = || Netlink::open().and_then(|mut netlink| netlink.carries_vlans(self.index));
-        virtual_device.or_else(|| carries_vlans().is_ok_and(|carries| carries).then(vlans))
-    }
-
     /// The interface that carries `addr`, or the one that is named: an address can stand on `lo`, and its packets come by another
     /// interface.
     pub fn find(addr: IpAddr, name: Option<&str>) -> Result<Self> {
@@ -156,7 +144,7 @@ impl Interface {
 
 impl Netlink {
     /// Whether VLAN devices stand on an interface.
-    pub(super) fn carries_vlans(&mut self, ifindex: u32) -> io::Result<bool> {
+    pub(crate) fn carries_vlans(&mut self, ifindex: u32) -> io::Result<bool> {
         let links = self.request(RouteNetlinkMessage::GetLink(LinkMessage::default()), NLM_F_DUMP)?;
         Ok(links.iter().any(|link| is_vlan_on(link, ifindex)))
     }
@@ -227,7 +215,6 @@ mod tests {
         let all = Interface::all().unwrap();
         let lo = all.iter().find(|i| i.name == "lo").expect("every namespace has lo");
         assert!(lo.loopback && !lo.ethernet);
-        assert_eq!(lo.prefers_tc(), None);
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use crate::inspect::{self, Attachment};
-use crate::net::{Interface, XdpMode, has_carrier_route, native_xdp};
+use crate::net::{Interface, Netlink, XdpMode, has_carrier_route, native_xdp};
 
 /// One interface as `auto` would see it.
 #[derive(Clone, Debug, Serialize)]
@@ -24,7 +24,7 @@ pub struct InterfaceReport {
     pub native_xdp: Option<bool>,
     /// Programs on its hooks, anybody's.
     pub programs: Vec<Attachment>,
-    /// Hook that `auto` would choose: `xdp`, `tc`, or `none`.
+    /// Hook that `auto` would choose: `tc` or `none`.
     pub hook: &'static str,
     /// Why that hook.
     pub reason: String,
@@ -69,21 +69,25 @@ impl InterfaceReport {
     }
 }
 
-/// The choice of `auto` for the ingress program, without attaching anything.
+/// The choice of `auto` for the ingress program, and whether XDP is an alternative.
 fn choose_hook(interface: &Interface, native_xdp: Option<bool>) -> (&'static str, String) {
     if !interface.ethernet {
         return ("none", "it carries no Ethernet frames, so that only sockets work here".into());
     }
-    if let Some(reason) = interface.prefers_tc() {
-        return ("tc", format!("{reason}, where TC is the faster hook"));
+    let name = &interface.name;
+    if let Some(kind) = &interface.kind {
+        return ("tc", format!("{name} is a virtual device ({kind}), where TC is the faster hook"));
+    }
+    if Netlink::open().and_then(|mut netlink| netlink.carries_vlans(interface.index)).unwrap_or(false) {
+        return ("tc", format!("{name} carries VLANs, whose tags XDP may not see"));
     }
     if let Some(taken) = interface.xdp.iter().find(|p| p.mode != XdpMode::Offloaded) {
         return ("tc", format!("XDP is taken by program {}, which stays there", taken.id));
     }
     match native_xdp {
-        Some(true) => ("xdp", "its driver has native XDP".into()),
+        Some(true) => ("tc", "the default; `--hook xdp` selects native XDP, which can reset the NIC".into()),
         Some(false) => ("tc", "its driver has no native XDP".into()),
-        None => ("xdp", "hardware; TC takes over if its driver refuses native XDP".into()),
+        None => ("tc", "the default; this kernel does not report native XDP support".into()),
     }
 }
 
@@ -108,9 +112,9 @@ mod tests {
     #[test]
     fn every_kind_of_interface_has_its_hook() {
         assert_eq!(choose_hook(&interface(Some("veth")), Some(true)).0, "tc");
-        assert_eq!(choose_hook(&interface(None), Some(true)).0, "xdp");
+        assert_eq!(choose_hook(&interface(None), Some(true)).0, "tc");
         assert_eq!(choose_hook(&interface(None), Some(false)).0, "tc");
-        assert_eq!(choose_hook(&interface(None), None).0, "xdp");
+        assert_eq!(choose_hook(&interface(None), None).0, "tc");
         let tunnel = Interface { ethernet: false, ..interface(Some("wireguard")) };
         assert_eq!(choose_hook(&tunnel, None).0, "none");
     }

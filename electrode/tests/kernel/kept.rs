@@ -3,10 +3,11 @@
 use std::path::PathBuf;
 
 use crate::common::actor::{Actor, payload_of};
-use crate::common::group::open;
+use crate::common::foreign::{Foreign, Place};
+use crate::common::group::{members, open};
 use crate::common::hosts::fabric;
 use crate::common::privileged;
-use electrode::config::{Backend, EndpointConfig, UdpSend};
+use electrode::config::{Backend, EndpointConfig, Hook, UdpSend};
 use electrode::fabric::{BpfFs, Fabric, Family};
 use electrode::types::{OpNumber, ReplicaId, View};
 use electrode::{Endpoint, Error, Event, kept};
@@ -152,6 +153,36 @@ fn a_place_that_keeps_nothing_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let mut follower = open(&fabric, 2, 1, &|c: &mut EndpointConfig| c.backend = Backend::Ebpf);
     let error = follower.keep_log(&dir.path().join("1")).unwrap_err().to_string();
-    assert!(error.contains("mount -t bpf"), "{error}");
+    assert!(error.contains("mount -t bpf") && error.contains("bind-mount the host's"), "{error}");
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
+}
+
+/// The XDP hook is taken, so an attempt to attach fails with another error.
+#[test]
+fn the_log_directory_is_validated_before_attaching() {
+    if !privileged("the_log_directory_is_validated_before_attaching") {
+        return;
+    }
+    let fabric = fabric(2, Family::V4);
+    let netns = fabric.host(1).netns();
+    let _foreign = Foreign::passing(netns, Place::Xdp);
+    let (dir, bpffs) = (tempfile::tempdir().unwrap(), BpfFs::new().unwrap());
+    let (unusable, usable) = (dir.path().join("1"), bpffs.path().join("1"));
+    let mut ports = 7001..;
+    let mut open = |backend, hook, log| {
+        let mut config = EndpointConfig::new(members(&fabric, 2), ReplicaId(1));
+        (config.backend, config.hook) = (backend, hook);
+        // A process that another test forks can hold the previous socket for a moment.
+        config.members[1].set_port(ports.next().unwrap());
+        netns.run(|| Endpoint::open_with_pinned_log(config, log)).unwrap()
+    };
+    for backend in [Backend::Ebpf, Backend::Auto] {
+        let error = open(backend, Hook::Xdp, &unusable).err().expect("an error").to_string();
+        assert!(error.contains("no BPF file system"), "{backend:?}: {error}");
+    }
+    assert!(open(Backend::Udp(UdpSend::Mmsg), Hook::Auto, &unusable).unwrap().keeps_log());
+    assert_eq!(open(Backend::Auto, Hook::Xdp, &usable).unwrap().choice().backend, "udp");
+    assert!(!usable.exists());
+    assert!(open(Backend::Auto, Hook::Auto, &usable).unwrap().logs_in_kernel());
+    assert!(usable.exists());
 }

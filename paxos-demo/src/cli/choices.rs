@@ -51,10 +51,10 @@ pub enum Switch {
 /// Where the ingress programs are attached.
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq, Hash, ValueEnum)]
 pub enum HookChoice {
-    /// TC ingress on virtual devices, native XDP where the driver has it.
+    /// TC ingress, on every device.
     #[default]
     Auto,
-    /// Native XDP.
+    /// Native XDP. Many drivers interrupt all traffic of the NIC at each start and stop.
     Xdp,
     /// Generic XDP.
     XdpGeneric,

@@ -70,8 +70,8 @@ pub struct ReplicaArgs {
     /// the replica cannot come back once it has ended.
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
-    /// Where the kernel's part of the log is kept with durability `process`, on a BPF file system [default:
-    /// /sys/fs/bpf/electrode].
+    /// Where the kernel's part of the log is kept with durability `process`, on a BPF file system. In a container, bind-mount
+    /// the host's: the container's own is lost when it exits [default: /sys/fs/bpf/electrode].
     #[arg(long, value_name = "DIR")]
     pub kernel_logs: Option<PathBuf>,
     /// This is the replica's very first start: the data directory may be empty.

@@ -198,11 +198,6 @@ impl FastPath for Ebpf {
         is_at_xdp && self.watcher.as_ref().is_some_and(Watcher::carries_vlans)
     }
 
-    fn leave_xdp(&mut self, find: &dyn Fn() -> Result<Interface>) -> Option<Reattached> {
-        self.hooks.as_mut()?.leave_xdp();
-        self.attach_again(find)
-    }
-
     fn answering(&mut self) -> Option<&mut dyn Answering> {
         self.answers.as_mut().map(|answers| answers as &mut dyn Answering)
     }

@@ -1,6 +1,5 @@
 //! Where an endpoint's programs are: attached, looked after, attached again.
 
-use std::mem;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 
 use crate::attach::{self, Attached};
@@ -16,12 +15,9 @@ pub(super) struct Hooks {
     ingress: Option<Attached>,
     interface: Interface,
     tc: TcMechanism,
-    /// Where packets come in, and why not elsewhere.
+    /// The ingress hook; never `Auto`.
     pub(super) hook: Hook,
-    pub(super) note: Option<String>,
     rx: OwnedFd,
-    /// Where `auto` took XDP: the one for TC, and the one for XDP once it has left.
-    rx_other: Option<OwnedFd>,
     /// Makes the copies, if the kernel does.
     tx: Option<OwnedFd>,
 }
@@ -34,23 +30,12 @@ impl Hooks {
         tx: Option<OwnedFd>,
         tc: TcMechanism,
     ) -> Result<Self> {
-        let (hook, ingress, note) = attach_ingress(wanted, interface, &rx_tc, &rx_xdp, tc)?;
-        let (rx, rx_other) = match hook {
-            Hook::Tc => (rx_tc, None),
-            _ => (rx_xdp, (wanted == Hook::Auto).then_some(rx_tc)),
+        let (hook, rx) = match wanted {
+            Hook::Auto | Hook::Tc => (Hook::Tc, rx_tc),
+            Hook::Xdp | Hook::XdpGeneric => (wanted, rx_xdp),
         };
-        let mut hooks = Self {
-            egress: None,
-            ingress: Some(ingress),
-            interface: interface.clone(),
-            tc,
-            hook,
-            note,
-            rx,
-            rx_other,
-            tx,
-        };
-        hooks.egress = hooks.attach_egress(interface)?;
+        let mut hooks = Self { egress: None, ingress: None, interface: interface.clone(), tc, hook, rx, tx };
+        hooks.attach_to(interface.clone(), [true; 2])?;
         Ok(hooks)
     }
 
@@ -66,7 +51,7 @@ impl Hooks {
     /// What the programs took so far: runs and nanoseconds. The kernel counts while `kernel.bpf_stats_enabled` is 1.
     pub(super) fn time_of_programs(&self) -> (u64, u64) {
         let mut total = (0, 0);
-        for program in [&self.rx].into_iter().chain(&self.rx_other).chain(&self.tx) {
+        for program in [&self.rx].into_iter().chain(&self.tx) {
             let info = std::fs::read_to_string(format!("/proc/self/fdinfo/{}", program.as_raw_fd()));
             let info = info.unwrap_or_default();
             let number = |name: &str| {
@@ -90,10 +75,6 @@ impl Hooks {
             format!("the address of this replica is on {} now, and no longer on {name}", now.name)
         } else if !self.interface.exists() {
             format!("{name} was removed, or made again, and the programs went with it")
-        } else if self.ingress.is_none() && self.hook == Hook::Tc && self.rx_other.is_some() {
-            format!(
-                "the kernel's programs left XDP, which may not see the tags of the VLANs that {name} carries by now"
-            )
         } else {
             format!("somebody took the kernel's programs off {name}")
         };
@@ -112,14 +93,6 @@ impl Hooks {
         })
     }
 
-    /// Takes the ingress program off XDP, if `auto` put it there; it belongs at TC from now on.
-    pub(super) fn leave_xdp(&mut self) {
-        if let Some(other) = &mut self.rx_other {
-            mem::swap(&mut self.rx, other);
-            (self.ingress, self.hook) = (None, Hook::Tc);
-        }
-    }
-
     fn attach_to(&mut self, interface: Interface, [ingress, egress]: [bool; 2]) -> Result<()> {
         if ingress {
             self.ingress = Some(match self.hook {
@@ -132,30 +105,5 @@ impl Hooks {
         }
         self.interface = interface;
         Ok(())
-    }
-}
-
-fn attach_ingress(
-    wanted: Hook,
-    interface: &Interface,
-    tc_program: &impl AsFd,
-    xdp_program: &impl AsFd,
-    tc: TcMechanism,
-) -> Result<(Hook, Attached, Option<String>)> {
-    let at_tc = || attach::tc(tc_program.as_fd(), interface.index, Direction::Ingress, tc);
-    match wanted {
-        Hook::Tc => Ok((Hook::Tc, at_tc()?, None)),
-        Hook::Xdp | Hook::XdpGeneric => {
-            let generic = wanted == Hook::XdpGeneric;
-            Ok((wanted, attach::xdp(xdp_program.as_fd(), interface.index, generic)?, None))
-        }
-        // `probe` foretells this choice.
-        Hook::Auto => match interface.prefers_tc() {
-            Some(reason) => Ok((Hook::Tc, at_tc()?, Some(reason))),
-            None => match attach::xdp(xdp_program.as_fd(), interface.index, false) {
-                Ok(attached) => Ok((Hook::Xdp, attached, None)),
-                Err(e) => Ok((Hook::Tc, at_tc()?, Some(e.to_string()))),
-            },
-        },
     }
 }

@@ -53,12 +53,7 @@ impl Ebpf {
     /// Gives the log its names. The gate has not been open yet.
     pub(super) fn pin(&mut self, dir: &Path) -> Result<()> {
         remove(dir)?;
-        fs::create_dir_all(dir).map_err(|e| unavailable(dir, &e.to_string()))?;
-        if !is_bpf(dir) {
-            // What was made is in the way of whoever mounts one there.
-            let _ = fs::remove_dir(dir);
-            return Err(unavailable(dir, "no BPF file system is mounted there"));
-        }
+        create(dir)?;
         let lock = lock(dir, libc::LOCK_EX).map_err(|e| unavailable(dir, &e.to_string()))?;
         let pinned = self.slots.pin(&dir.join(SLOTS)).and_then(|()| self.control.pin(&dir.join(CONTROL)));
         pinned.map_err(|e| failed("pin the log", &e))?;
@@ -67,10 +62,30 @@ impl Ebpf {
     }
 }
 
+fn create(dir: &Path) -> Result<()> {
+    fs::create_dir_all(dir).map_err(|e| unavailable(dir, &e.to_string()))?;
+    if !is_bpf(dir) {
+        // What was made is in the way of whoever mounts one there.
+        let _ = fs::remove_dir(dir);
+        return Err(unavailable(dir, "no BPF file system is mounted there"));
+    }
+    Ok(())
+}
+
+/// Checks that `dir` can be created on a BPF file system.
+pub(crate) fn check(dir: &Path) -> Result<()> {
+    create(dir)?;
+    // This fails, as it should, if the directory holds a log.
+    let _ = fs::remove_dir(dir);
+    Ok(())
+}
+
 fn unavailable(dir: &Path, reason: &str) -> Error {
     Error::Unavailable {
         reason: format!("the log cannot be kept in {}: {reason}", dir.display()),
-        hint: "`mount -t bpf bpf /sys/fs/bpf` makes a place for it, in which the replica's user must be able to write".into(),
+        hint: "run `mount -t bpf bpf /sys/fs/bpf` on the host, and give the replica's user write access. In a container, \
+               bind-mount the host's /sys/fs/bpf: a BPF file system mounted inside the container loses the log when the container exits"
+            .into(),
     }
 }
 

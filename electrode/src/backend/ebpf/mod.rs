@@ -145,13 +145,14 @@ pub(crate) fn params(
 }
 
 impl Ebpf {
-    /// Loads the programs, attaches them and starts to follow the neighbour table.
+    /// Loads the programs, calls `before_attach`, attaches them and starts to follow the neighbour table.
     pub(crate) fn open(
         config: &EndpointConfig,
         interface: &Interface,
         socket_cookie: u64,
         payload_bytes_max: usize,
         tc: TcMechanism,
+        before_attach: impl FnOnce() -> Result<()>,
     ) -> Result<Self> {
         let leased = tc == TcMechanism::Clsact;
         let mut params = params(config, interface.index, socket_cookie, payload_bytes_max, leased);
@@ -165,6 +166,7 @@ impl Ebpf {
         let Object { tx, rx_tc, rx_xdp, maps } = Object::load(&params)?;
         let mut ebpf = Self::with_maps(config, maps, &params, crate::clock::monotonic_ns())?;
         let tx = config.offloads.broadcast.then_some(tx);
+        before_attach()?;
         let hooks = Hooks::attach(config.hook, interface, [rx_tc, rx_xdp], tx, tc)?;
         let at_xdp = hooks.hook != Hook::Tc;
         ebpf.hooks = Some(hooks);
@@ -233,9 +235,9 @@ impl Ebpf {
         Ok(ebpf)
     }
 
-    /// The ingress hook in use, and why it is not another.
-    pub(crate) fn hook(&self) -> (Hook, Option<&str>) {
-        self.hooks.as_ref().map_or((Hook::Tc, None), |hooks| (hooks.hook, hooks.note.as_deref()))
+    /// The ingress hook in use.
+    pub(crate) fn hook(&self) -> Hook {
+        self.hooks.as_ref().map_or(Hook::Tc, |hooks| hooks.hook)
     }
 
     fn gate(&self) -> GateWord {
