@@ -199,13 +199,15 @@ impl Opening {
         config.keys = key_file.map(|file| file.keys());
         let needs_key = self.group.client_key_file.is_some();
         config.client_keys = config.keys.as_ref().filter(|_| needs_key).map(Keys::for_clients);
-        let mut endpoint = Endpoint::open(config)?;
+        let mut endpoint = match &stored.kernel_log {
+            Some(log) => Endpoint::open_with_pinned_log(config, log.path())?,
+            None => Endpoint::open(config)?,
+        };
         endpoint.send_on_two_threads(self.group.leader_threads > 1)?;
-        if let Some(log) = &mut stored.kernel_log {
-            endpoint.keep_log(log.path())?;
-            if endpoint.logs_in_kernel() {
-                log.begin()?;
-            }
+        if let Some(log) = &mut stored.kernel_log
+            && endpoint.logs_in_kernel()
+        {
+            log.begin()?;
         }
         let replicas = &self.group.replicas;
         let beside = if self.one_machine { members } else { memory::members_beside(replicas, id.index()) };
