@@ -33,8 +33,8 @@ pub(crate) enum Job {
     Look {
         /// The question.
         query: Vec<u8>,
-        /// Where the answer goes; nothing if there is none.
-        answer: oneshot::Sender<Option<Vec<u8>>>,
+        /// Where the answer goes.
+        answer: oneshot::Sender<Result<Vec<u8>, Reason>>,
     },
 }
 
@@ -100,7 +100,7 @@ impl Desk {
         let (answer, answered) = oneshot::channel();
         self.jobs.send(Job::Look { query, answer }).map_err(|_| self.has_ended())?;
         self.counter.bell.ring();
-        answered.await.map_err(|_| self.has_ended())?.ok_or(Reason::Refused)
+        answered.await.map_err(|_| self.has_ended())?
     }
 }
 

@@ -87,6 +87,9 @@ pub enum Reason {
     /// This node, or client, has ended.
     #[error("it has stopped: {0}")]
     Stopped(String),
+    /// A local read reached a member that restarted and has not caught up yet.
+    #[error("this member has not loaded its state yet: retry once it has rejoined a quorum")]
+    NotLoaded,
 }
 
 impl From<RequestError> for WriteError {

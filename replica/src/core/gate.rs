@@ -122,6 +122,7 @@ impl<M: StateMachine> Replica<M> {
     /// Enters normal operation in the current view; the log is that of the view.
     pub(super) fn open_gate(&mut self, role: GateRole) {
         let forms = matches!(self.role, Role::Forming(_));
+        self.update_load_target();
         self.formation.has_formed();
         self.forget_suspicions();
         self.vow = Vow::default();

@@ -75,6 +75,7 @@ mod host;
 mod install;
 mod leader;
 mod lease;
+mod loading;
 mod messages;
 mod news;
 mod pace;
@@ -174,6 +175,8 @@ pub struct Replica<M> {
     /// Last op that is committed and in the log.
     commit: OpNumber,
     applied: OpNumber,
+    /// Local reads wait for this op. `None` from a restart until the replica joins a view.
+    load_target: Option<OpNumber>,
     service: Service<M>,
     /// For the state of a snapshot.
     machines: Maker<M>,

@@ -55,6 +55,7 @@ impl<M: StateMachine> Replica<M> {
         let has_state = !matches!(self.role, Role::Forming(_) | Role::Recovering(_) | Role::Stopped);
         let is_wanted = request & READ != 0 && request & LOCAL != 0 && has_state;
         is_wanted
+            && self.is_state_loaded()
             && self.service.machine().check(command, Verb::Read) == Some(Verb::Read)
             && self.answer_as_it_is(to, asked)
     }

@@ -96,6 +96,7 @@ impl<M: StateMachine> Replica<M> {
             log: Log::default(),
             commit: OpNumber(0),
             applied: OpNumber(0),
+            load_target: (memory == Memory::Nothing).then_some(OpNumber(0)),
             service: Service::of(machines.make(), config.client_sessions_max),
             machines,
             durable: OpNumber(0),

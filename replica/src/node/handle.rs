@@ -116,6 +116,8 @@ impl<A: App> Node<A> {
     }
 
     /// Asks this member alone, which answers at once from the state that it has: it may be old.
+    ///
+    /// After a restart, this fails with [`Reason::NotLoaded`] until the member has rejoined the group and applied its log.
     pub fn read_local(&self, query: A::Query) -> Call<A::Answer, Reason> {
         verbs::read_local::<A>(&self.raw.0.desk, &query)
     }
@@ -246,6 +248,8 @@ impl RawNode {
     }
 
     /// Asks this member alone, which answers at once from the state that it has: it may be old.
+    ///
+    /// After a restart, this fails with [`Reason::NotLoaded`] until the member has rejoined the group and applied its log.
     pub fn read_local(&self, query: Vec<u8>) -> Call<Vec<u8>, Reason> {
         let desk = self.0.desk.clone();
         Call::new(async move { desk.look(query).await })

@@ -10,6 +10,7 @@ use electrode::types::View;
 use tokio::sync::watch;
 
 use super::handle::Status;
+use crate::client::Reason;
 use crate::client::bell::Listener;
 use crate::client::calls::Calls;
 use crate::client::desk::{Counter, Job};
@@ -66,11 +67,14 @@ impl Reception {
             taken += 1;
             match job {
                 Job::Request(request) => self.calls.begin(request, self.now),
+                Job::Look { answer, .. } if !replica.is_state_loaded() => {
+                    let _ = answer.send(Err(Reason::NotLoaded));
+                }
                 Job::Look { query, answer } => {
                     let mut result = Vec::new();
                     let answered = replica.service().try_read(&query, &mut result);
                     // Whoever asked may be gone.
-                    let _ = answer.send(answered.then_some(result));
+                    let _ = answer.send(answered.then_some(result).ok_or(Reason::Refused));
                 }
             }
         }

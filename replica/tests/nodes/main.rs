@@ -5,6 +5,7 @@ mod example;
 #[cfg(feature = "ebpf")]
 mod kernel;
 mod life;
+mod local_reads;
 mod nothing_left;
 #[cfg(feature = "ebpf")]
 #[path = "../../../paxos-demo/tests/common/privileged.rs"]
