@@ -6,10 +6,11 @@
 
 use std::io::Read;
 
+use rmp::Marker;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::packed::is_shallow;
+use crate::packed::{ignored_fields, is_shallow};
 pub use crate::packed::{pack, unpack};
 
 use crate::machine::{At, Changes, Ground, Halt, Image, RestoreError, StateMachine, Stats, Verb};
@@ -114,14 +115,35 @@ impl<A: App> Typed<A> {
     /// The bytes of a command.
     pub fn encode_command(command: &A::Command) -> std::io::Result<Vec<u8>> {
         let mut bytes = Vec::with_capacity(64);
-        pack(&A::VERSION, &mut bytes)?;
+        // The signed encoding asks for the check in `decode_strictly`. Earlier releases read it as the same number.
+        match i8::try_from(A::VERSION) {
+            Ok(version) => rmp::encode::write_i8(&mut bytes, version)?,
+            Err(_) => rmp::encode::write_i64(&mut bytes, A::VERSION.into())?,
+        }
         pack(command, &mut bytes)?;
         Ok(bytes)
     }
 
-    fn decode_command(mut bytes: &[u8]) -> Result<A::Command, RestoreError> {
-        let version = u32::deserialize(&mut rmp_serde::Deserializer::new(&mut bytes))
-            .map_err(|error| RestoreError::Unreadable(error.to_string()))?;
+    fn decode_command(bytes: &[u8]) -> Result<A::Command, RestoreError> {
+        let (version, payload) = split_version(bytes)?;
+        Self::decode_payload(version, payload)
+    }
+
+    /// Also refuses the unknown fields that [`unpack`] cannot see.
+    ///
+    /// Two kinds of commands are exempt. Those that an earlier release of this library encoded must replay as they were applied.
+    /// Those of an earlier [`App::VERSION`] may have fields that the application has dropped on purpose.
+    fn decode_strictly(bytes: &[u8]) -> Result<A::Command, RestoreError> {
+        let (version, payload) = split_version(bytes)?;
+        let decode = |payload: &[u8]| Self::decode_payload(version, payload);
+        let command = decode(payload)?;
+        if version >= A::VERSION && matches!(Marker::from_u8(bytes[0]), Marker::I8 | Marker::I64) {
+            ignored_fields::check(payload, &command, decode)?;
+        }
+        Ok(command)
+    }
+
+    fn decode_payload(version: u32, mut bytes: &[u8]) -> Result<A::Command, RestoreError> {
         if version != A::VERSION {
             return A::upgrade_command(version, bytes);
         }
@@ -130,12 +152,18 @@ impl<A: App> Typed<A> {
     }
 }
 
+fn split_version(mut command: &[u8]) -> Result<(u32, &[u8]), RestoreError> {
+    let version = u32::deserialize(&mut rmp_serde::Deserializer::new(&mut command))
+        .map_err(|error| RestoreError::Unreadable(error.to_string()))?;
+    Ok((version, command))
+}
+
 impl<A: App> StateMachine for Typed<A> {
     fn apply(&mut self, command: &[u8], at: At, answer: &mut Vec<u8>) -> Result<(), Halt> {
         if command.is_empty() {
             return Ok(());
         }
-        let command = Self::decode_command(command).map_err(|error| Halt(error.to_string()))?;
+        let command = Self::decode_strictly(command).map_err(|error| Halt(error.to_string()))?;
         // An answer that cannot be written is missing on every member alike.
         if pack(&self.0.apply(command, at), answer).is_err() {
             answer.clear();
@@ -165,7 +193,7 @@ impl<A: App> StateMachine for Typed<A> {
         let readable = is_shallow(request)
             && match asked {
                 Verb::Read => unpack::<A::Query>(&mut &*request).is_ok(),
-                Verb::Write => request.is_empty() || Self::decode_command(request).is_ok(),
+                Verb::Write => request.is_empty() || Self::decode_strictly(request).is_ok(),
             };
         readable.then_some(asked)
     }

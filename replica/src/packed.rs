@@ -1,5 +1,7 @@
 //! How values of applications are stored and sent: MessagePack with the names of fields.
 
+pub(crate) mod ignored_fields;
+
 use std::io::Read;
 
 use rmp::Marker;
@@ -12,6 +14,8 @@ use crate::machine::RestoreError;
 const DEPTH_MAX: usize = 128;
 
 /// Reads a value that [`pack`] wrote. One with a field that `T` does not have is refused: what it says would be lost.
+///
+/// Serde hides such fields inside internally tagged enums, untagged enums and flattened structs. There they are ignored.
 pub fn unpack<T: DeserializeOwned>(bytes: &mut dyn Read) -> Result<T, RestoreError> {
     let mut reader = rmp_serde::Deserializer::new(bytes);
     let mut unknown = None;
@@ -21,8 +25,12 @@ pub fn unpack<T: DeserializeOwned>(bytes: &mut dyn Read) -> Result<T, RestoreErr
     .map_err(|error| RestoreError::Unreadable(error.to_string()))?;
     match unknown {
         None => Ok(value),
-        Some(field) => Err(RestoreError::Unreadable(format!("this release does not know the field {field}"))),
+        Some(field) => Err(unknown_field(&field)),
     }
+}
+
+fn unknown_field(field: &str) -> RestoreError {
+    RestoreError::Unreadable(format!("this release does not know the field {field}"))
 }
 
 /// Writes a value as applications are stored and sent: MessagePack with names.
@@ -36,33 +44,8 @@ pub fn pack<T: Serialize>(value: &T, out: &mut dyn std::io::Write) -> std::io::R
 pub(crate) fn is_shallow(mut bytes: &[u8]) -> bool {
     // How many values are still to come, at each level.
     let mut open: Vec<u64> = Vec::new();
-    while let Some((&marker, behind)) = bytes.split_first() {
-        let (inside, skipped) = match Marker::from_u8(marker) {
-            Marker::FixArray(length) => (length.into(), 0),
-            Marker::FixMap(length) => (2 * u64::from(length), 0),
-            Marker::Array16 => (number(behind, 2), 2),
-            Marker::Array32 => (number(behind, 4), 4),
-            Marker::Map16 => (2 * number(behind, 2), 2),
-            Marker::Map32 => (2 * number(behind, 4), 4),
-            Marker::FixStr(length) => (0, length.into()),
-            Marker::Str8 | Marker::Bin8 => (0, 1 + number(behind, 1)),
-            Marker::Str16 | Marker::Bin16 => (0, 2 + number(behind, 2)),
-            Marker::Str32 | Marker::Bin32 => (0, 4 + number(behind, 4)),
-            Marker::Ext8 => (0, 2 + number(behind, 1)),
-            Marker::Ext16 => (0, 3 + number(behind, 2)),
-            Marker::Ext32 => (0, 5 + number(behind, 4)),
-            Marker::U8 | Marker::I8 => (0, 1),
-            Marker::U16 | Marker::I16 | Marker::FixExt1 => (0, 2),
-            Marker::FixExt2 => (0, 3),
-            Marker::U32 | Marker::I32 | Marker::F32 => (0, 4),
-            Marker::FixExt4 => (0, 5),
-            Marker::U64 | Marker::I64 | Marker::F64 => (0, 8),
-            Marker::FixExt8 => (0, 9),
-            Marker::FixExt16 => (0, 17),
-            Marker::FixPos(_) | Marker::FixNeg(_) | Marker::Null | Marker::True | Marker::False => (0, 0),
-            Marker::Reserved => return true,
-        };
-        bytes = usize::try_from(skipped).ok().and_then(|skipped| behind.get(skipped..)).unwrap_or_default();
+    while let Some((inside, rest)) = token(bytes) {
+        bytes = rest;
         if let Some(left) = open.last_mut() {
             *left -= 1;
         }
@@ -77,6 +60,51 @@ pub(crate) fn is_shallow(mut bytes: &[u8]) -> bool {
         }
     }
     true
+}
+
+/// Skips a scalar or the header of a container. Returns the number of values inside it, and the remaining bytes.
+#[inline]
+fn token(bytes: &[u8]) -> Option<(u64, &[u8])> {
+    let (&marker, behind) = bytes.split_first()?;
+    let (inside, skipped) = match Marker::from_u8(marker) {
+        Marker::FixArray(length) => (length.into(), 0),
+        Marker::FixMap(length) => (2 * u64::from(length), 0),
+        Marker::Array16 => (number(behind, 2), 2),
+        Marker::Array32 => (number(behind, 4), 4),
+        Marker::Map16 => (2 * number(behind, 2), 2),
+        Marker::Map32 => (2 * number(behind, 4), 4),
+        Marker::FixStr(length) => (0, length.into()),
+        Marker::Str8 | Marker::Bin8 => (0, 1 + number(behind, 1)),
+        Marker::Str16 | Marker::Bin16 => (0, 2 + number(behind, 2)),
+        Marker::Str32 | Marker::Bin32 => (0, 4 + number(behind, 4)),
+        Marker::Ext8 => (0, 2 + number(behind, 1)),
+        Marker::Ext16 => (0, 3 + number(behind, 2)),
+        Marker::Ext32 => (0, 5 + number(behind, 4)),
+        Marker::U8 | Marker::I8 => (0, 1),
+        Marker::U16 | Marker::I16 | Marker::FixExt1 => (0, 2),
+        Marker::FixExt2 => (0, 3),
+        Marker::U32 | Marker::I32 | Marker::F32 => (0, 4),
+        Marker::FixExt4 => (0, 5),
+        Marker::U64 | Marker::I64 | Marker::F64 => (0, 8),
+        Marker::FixExt8 => (0, 9),
+        Marker::FixExt16 => (0, 17),
+        Marker::FixPos(_) | Marker::FixNeg(_) | Marker::Null | Marker::True | Marker::False => (0, 0),
+        Marker::Reserved => return None,
+    };
+    Some((
+        inside,
+        usize::try_from(skipped).ok().and_then(|skipped| behind.get(skipped..)).unwrap_or_default(),
+    ))
+}
+
+/// Returns the bytes after the first value.
+pub(crate) fn skip_value(mut bytes: &[u8]) -> Option<&[u8]> {
+    let mut values: u64 = 1;
+    while values > 0 {
+        let (inside, rest) = token(bytes)?;
+        (values, bytes) = (values - 1 + inside, rest);
+    }
+    Some(bytes)
 }
 
 /// The big-endian number in front.

@@ -13,6 +13,7 @@ mod privileged;
 mod readme;
 mod releases;
 mod requests;
+mod unknown_fields;
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
