@@ -4,6 +4,8 @@
 //! different releases of an application understand each other: a new field with a default and a new variant are no break.
 //! What a member does not know is no reason to guess: it says so and stops.
 
+mod image;
+
 use std::io::Read;
 
 use rmp::Marker;
@@ -42,7 +44,11 @@ use crate::machine::{At, Changes, Ground, Halt, Image, RestoreError, StateMachin
 /// ```
 ///
 /// The rules of [`StateMachine`] hold here too: the same on every member, no effects, short, no panic. A snapshot begins with a
-/// clone, on the thread that applies: of a large state let it be cheap (crate `imbl`, or parts behind `Arc`).
+/// clone, on the thread that applies: of a large state let it be cheap (crate `imbl`, or parts behind `Arc` that change through
+/// `Arc::make_mut`). The clone must be independent of the original, which `Arc<RwLock<_>>` and `Arc<Mutex<_>>` are not.
+/// [`testing::same`](crate::testing::same) checks this.
+///
+/// A member decodes each snapshot that it stores. If that fails, it warns and keeps its log.
 ///
 /// Values travel as MessagePack, which has one word for nothing: an `Option` in an `Option`, or `Option<()>`, comes back as
 /// `None`. A request may be nested 128 levels deep.
@@ -180,8 +186,7 @@ impl<A: App> StateMachine for Typed<A> {
     }
 
     fn image(&self) -> Image {
-        let state = self.0.clone();
-        Image::new(A::VERSION, move |out| pack(&state, out))
+        image::take(&self.0)
     }
 
     fn restore(&mut self, version: u32, image: &mut dyn Read) -> Result<(), RestoreError> {

@@ -221,6 +221,9 @@ pub struct Stats {
 
 type WriteImage = dyn Fn(&mut dyn Write) -> io::Result<()> + Send + Sync;
 
+/// Decodes an image of the given version and discards the result.
+pub(crate) type VerifyImage = dyn Fn(u32, &mut dyn Read) -> Result<(), RestoreError> + Send + Sync;
+
 /// A state, to be written down elsewhere and later.
 #[derive(Clone)]
 pub struct Image {
@@ -229,6 +232,7 @@ pub struct Image {
     /// Things in it, for the format in which that number stands in the snapshot's head.
     pub(crate) counted: Option<u64>,
     pub(crate) write: Arc<WriteImage>,
+    pub(crate) verifier: Option<Arc<VerifyImage>>,
 }
 
 // Released types that hold an image are unwind safe. Writing an image does not change it.
@@ -241,7 +245,20 @@ impl Image {
         version: u32,
         write: impl Fn(&mut dyn Write) -> io::Result<()> + Send + Sync + 'static,
     ) -> Self {
-        Self { version, bytes_hint: 0, counted: None, write: Arc::new(write) }
+        Self { version, bytes_hint: 0, counted: None, write: Arc::new(write), verifier: None }
+    }
+
+    /// Has the stored image decoded before the log behind it is deleted. If that fails, the member warns and keeps its log.
+    ///
+    /// `verify` gets the arguments of [`StateMachine::restore`] on a background thread, after this image was dropped. It must read
+    /// the whole image and must not touch the live state. Restoring into a scratch machine is enough.
+    /// An [`App`](crate::App) has a verifier already.
+    #[must_use]
+    pub fn with_verifier(
+        self,
+        verify: impl Fn(u32, &mut dyn Read) -> Result<(), RestoreError> + Send + Sync + 'static,
+    ) -> Self {
+        Self { verifier: Some(Arc::new(verify)), ..self }
     }
 
     /// Says how long it will be, about: memory is taken at once, not by and by.

@@ -46,6 +46,8 @@ const TIME_MS: u64 = 1_700_000_000_000;
 /// It finds the order of a `HashMap`, random numbers, counters and addresses of the process, fields that are not stored, and
 /// clocks, but for those that only tell whole seconds. It finds them in the commands that it gets: let these be many, of every kind.
 ///
+/// It also finds a state that cannot be decoded, and a clone that shares mutable state with its original.
+///
 /// # Panics
 /// With the number of the first command, from 1, after which the answers or the states differ. States are compared as they are
 /// stored, and a `HashMap` or `HashSet` is stored in another order each time: take a `BTreeMap` or `BTreeSet`.
@@ -55,8 +57,10 @@ pub fn same<A: App>(commands: impl IntoIterator<Item = A::Command>) {
     let commands: Vec<Vec<u8>> = commands.into_iter().map(encode).collect();
     // It stays where it is until the copy is done, so nothing of that has the same address.
     let mut state = Typed(A::default());
-    let outcomes: Vec<Outcome> =
-        (1..).zip(&commands).map(|(number, command)| apply(&mut state, number, command)).collect();
+    let outcomes: Vec<Outcome> = (1..)
+        .zip(&commands)
+        .map(|(number, command)| apply_with_snapshots(&mut state, number, command))
+        .collect();
 
     std::thread::sleep(PAUSE);
     for _ in 0..COPIES {
@@ -133,6 +137,23 @@ fn compare<A: App>(commands: &[Vec<u8>], outcomes: &[Outcome]) {
     }
 }
 
+/// Checks that the command leaves an earlier snapshot unchanged, and that the next snapshot can be decoded.
+#[track_caller]
+fn apply_with_snapshots<A: App>(state: &mut Typed<A>, number: usize, command: &[u8]) -> Outcome {
+    let clone = state.clone();
+    let before = stored(&clone, number);
+    let outcome = apply(state, number, command);
+    assert!(
+        stored(&clone, number) == before,
+        "command {number} changes a clone of the state that was taken before it. A snapshot is such a clone: do not share \
+         mutable state through Arc<RwLock<_>>, Arc<Mutex<_>> or atomics"
+    );
+    if let Err(error) = unpack::<A>(&mut &stored(state, number)[..]) {
+        panic!("the state after command {number} is stored and cannot be restored: {error}");
+    }
+    outcome
+}
+
 /// What came of a command.
 struct Outcome {
     answer: Vec<u8>,
@@ -161,7 +182,7 @@ fn stored<A: App>(state: &Typed<A>, number: usize) -> Vec<u8> {
 
 #[track_caller]
 fn restored<A: App>(state: &Typed<A>, number: usize) -> Typed<A> {
-    match unpack(&mut &stored(state, number)[..]) {
+    match unpack(&mut &stored(&state.clone(), number)[..]) {
         Ok(state) => Typed(state),
         Err(error) => panic!("the state before command {number} is stored and cannot be restored: {error}"),
     }

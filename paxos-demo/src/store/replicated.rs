@@ -62,39 +62,17 @@ impl StateMachine for KvStore {
             }
             if was_watched { watches.write(out) } else { Ok(()) }
         })
-        .with_bytes(bytes);
+        .with_bytes(bytes)
+        .with_verifier(|version, image| read_image(version, image, |_, _, _| {}).map(drop));
         // The number of pairs is in the head of the snapshot, as the first release has it.
         if was_watched { image } else { image.counted(count) }
     }
 
     fn restore(&mut self, version: u32, image: &mut dyn Read) -> Result<(), RestoreError> {
-        if version > 1 {
-            return Err(RestoreError::Version(version));
-        }
-        let unreadable = |what: &str| RestoreError::Unreadable(what.to_owned());
-        let mut count = U64::ZERO;
-        image.read_exact(count.as_mut_bytes())?;
-        let (mut last, mut key, mut value) = (None::<Vec<u8>>, Vec::new(), Vec::new());
-        for _ in 0..count.get() {
-            let mut header = PairHeader::new_zeroed();
-            image.read_exact(header.as_mut_bytes())?;
-            for (out, bytes) in [(&mut key, header.key_bytes), (&mut value, header.value_bytes)] {
-                out.clear();
-                // Memory is taken for what is there only.
-                if image.take(bytes.get().into()).read_to_end(out)? < bytes.get() as usize {
-                    return Err(unreadable("a pair is cut short"));
-                }
-            }
-            if last.as_ref().is_some_and(|last| *last >= key) {
-                return Err(unreadable("keys are not in order"));
-            }
-            let deadline_ms = header.deadline_ms.get();
-            self.set(&key, &value, (deadline_ms != 0).then_some(deadline_ms));
-            last.get_or_insert_default().clone_from(&key);
-        }
-        if version == 1 {
-            self.watches = Watches::read(image)?;
-        }
+        let watches = read_image(version, image, |key, value, deadline_ms| {
+            self.set(key, value, deadline_ms);
+        })?;
+        self.watches = watches.unwrap_or_default();
         Ok(())
     }
 
@@ -135,4 +113,37 @@ impl StateMachine for KvStore {
     fn stats(&self) -> Stats {
         Stats { bytes: Some(self.memory_bytes()), items: Some(self.len() as u64), digest: self.contents() }
     }
+}
+
+/// Decodes an image and passes each key, value and deadline to `take`.
+fn read_image(
+    version: u32,
+    image: &mut dyn Read,
+    mut take: impl FnMut(&[u8], &[u8], Option<u64>),
+) -> Result<Option<Watches>, RestoreError> {
+    if version > 1 {
+        return Err(RestoreError::Version(version));
+    }
+    let unreadable = |what: &str| RestoreError::Unreadable(what.to_owned());
+    let mut count = U64::ZERO;
+    image.read_exact(count.as_mut_bytes())?;
+    let (mut last, mut key, mut value) = (None::<Vec<u8>>, Vec::new(), Vec::new());
+    for _ in 0..count.get() {
+        let mut header = PairHeader::new_zeroed();
+        image.read_exact(header.as_mut_bytes())?;
+        for (out, bytes) in [(&mut key, header.key_bytes), (&mut value, header.value_bytes)] {
+            out.clear();
+            // Memory is taken for what is there only.
+            if image.take(bytes.get().into()).read_to_end(out)? < bytes.get() as usize {
+                return Err(unreadable("a pair is cut short"));
+            }
+        }
+        if last.as_ref().is_some_and(|last| *last >= key) {
+            return Err(unreadable("keys are not in order"));
+        }
+        let deadline_ms = header.deadline_ms.get();
+        take(&key, &value, (deadline_ms != 0).then_some(deadline_ms));
+        last.get_or_insert_default().clone_from(&key);
+    }
+    (version == 1).then(|| Watches::read(image)).transpose()
 }

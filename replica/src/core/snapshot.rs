@@ -20,9 +20,11 @@
 //! [`Snapshot::encode`] is refused, and memory is taken only for what is there.
 
 mod stream;
+mod verifier;
 
 pub(crate) use self::stream::InParts;
 pub use self::stream::SnapshotStream;
+pub use self::verifier::Verifier;
 use crate::core::Electorate;
 use crate::core::client_table::{ClientTable, Sessions};
 use crate::core::large::{COMMAND_BYTES_MAX, Partial};
@@ -68,6 +70,12 @@ struct Header {
     /// Its length, or how many things are in it.
     image: U64,
     sessions: U64,
+}
+
+impl Header {
+    fn is_counted(&self) -> bool {
+        self.format.get() & !(ELECTED | PLACED) == COUNTED
+    }
 }
 
 const CHECKED_FROM: usize = 24;

@@ -95,8 +95,8 @@ impl ThreadEncoder {
 impl Encoder for ThreadEncoder {
     fn encode(&mut self, snapshot: Box<Snapshot>) {
         self.run(move |done| {
-            let bytes = snapshot.try_encode()?;
-            let _ = done.send(Done::Whole(snapshot.op(), bytes));
+            let (op, bytes) = (snapshot.op(), snapshot.encode_verified()?);
+            let _ = done.send(Done::Whole(op, bytes));
             Ok(())
         });
     }

@@ -1,7 +1,7 @@
 //! Snapshots as files. A file counts only if the log refers to it (number, op, length, checksum): the record
 //! in the log is what makes a snapshot take effect, so that it can do so together with other changes.
 
-use std::io;
+use std::io::{self, Read};
 
 use bytes::Bytes;
 use electrode::types::OpNumber;
@@ -90,12 +90,12 @@ pub(super) fn discard(files: &dyn Files, number: u64) -> Result<(), StorageError
     }
 }
 
-/// Writes a state as [`write`] does its bytes. `go_on` can end it.
+/// Writes a state as [`write`] does its bytes, and decodes the file before it gets its name. `go_on` can end it.
 pub(super) fn write_state(
     files: &dyn Files,
     owner: Owner,
     number: u64,
-    state: &Snapshot,
+    state: Snapshot,
     go_on: impl Fn() -> io::Result<()>,
 ) -> Result<SnapshotRef, NotWritten> {
     let measured = state.measure(&go_on)?;
@@ -117,8 +117,26 @@ pub(super) fn write_state(
     if crc != measured.crc {
         return Err(io::Error::other("it is another one each time that it is written").into());
     }
+    if let Some(verifier) = state.into_verifier() {
+        let mut reader = files.reader(&format!("{name}{UNFINISHED}"))?;
+        reader.read_exact(&mut [0; size_of::<Header>()])?;
+        verifier.decode(Cancellable { reader, go_on })?;
+    }
     file.finish()?;
     Ok(snapshot)
+}
+
+/// A reader that fails once `go_on` does, so that a shutdown does not wait for a large state.
+struct Cancellable<F> {
+    reader: Box<dyn Read>,
+    go_on: F,
+}
+
+impl<F: Fn() -> io::Result<()>> Read for Cancellable<F> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        (self.go_on)()?;
+        self.reader.read(buffer)
+    }
 }
 
 /// Writes a snapshot: on disk when it returns, but without effect.
@@ -182,5 +200,45 @@ fn header(owner: Owner, snapshot: SnapshotRef) -> Header {
         op: snapshot.op.0.into(),
         bytes: snapshot.bytes.into(),
         crc: snapshot.crc.into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use electrode::types::ReplicaId;
+
+    use super::*;
+    use crate::core::service::Service;
+    use crate::machine::Image;
+    use crate::storage::files::RealFiles;
+    use crate::test_store::Store;
+
+    #[test]
+    fn a_snapshot_is_named_only_if_its_whole_image_decodes() {
+        const BYTES: usize = 200_000;
+        for decoded_bytes in [BYTES - 1, BYTES, BYTES + 1] {
+            let snapshot = || {
+                let state = Arc::new(vec![7; BYTES]);
+                let weak = Arc::downgrade(&state);
+                let image =
+                    Image::new(5, move |out| out.write_all(&state)).with_verifier(move |version, image| {
+                        assert!(weak.upgrade().is_none(), "the encoded copy is freed first");
+                        let mut bytes = vec![0; decoded_bytes];
+                        image.read_exact(&mut bytes)?;
+                        assert!(version == 5 && bytes.iter().all(|byte| *byte == 7));
+                        Ok(())
+                    });
+                Snapshot { image, ..Service::<Store>::new(8).snapshot(OpNumber(3)) }
+            };
+            let dir = tempfile::tempdir().unwrap();
+            let files = RealFiles::open(dir.path()).unwrap();
+            let owner = Owner { id: ReplicaId(0), config_hash: 1 };
+            let written = write_state(&files, owner, 1, snapshot(), || Ok(()));
+            assert_eq!(matches!(written, Err(NotWritten::State(_))), decoded_bytes != BYTES);
+            assert_eq!(dir.path().join(name(1)).exists(), decoded_bytes == BYTES);
+            assert_eq!(snapshot().encode_verified().is_ok(), decoded_bytes == BYTES);
+        }
     }
 }

@@ -143,7 +143,7 @@ impl Housekeeper {
                     true => Err(io::ErrorKind::BrokenPipe.into()),
                     false => Ok(()),
                 };
-                let write = || snapshot_file::write_state(&*self.files, self.owner, number, &state, go_on);
+                let write = || snapshot_file::write_state(&*self.files, self.owner, number, *state, go_on);
                 let written = catch_unwind(AssertUnwindSafe(write))
                     .unwrap_or_else(|panic| Err(io::Error::other(message_of(&*panic)).into()));
                 if matches!(written, Err(NotWritten::State(_))) {

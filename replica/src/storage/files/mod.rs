@@ -29,6 +29,10 @@ pub trait Files: Send + Sync {
     fn list(&self) -> io::Result<Vec<String>>;
     /// A file's bytes.
     fn read(&self, name: &str) -> io::Result<Vec<u8>>;
+    /// Opens a file that may be too large to hold in memory.
+    fn reader(&self, name: &str) -> io::Result<Box<dyn io::Read>> {
+        Ok(Box::new(io::Cursor::new(self.read(name)?)))
+    }
     /// Makes a file, empties it if it is there.
     fn create(&self, name: &str) -> io::Result<Box<dyn FileWriter>>;
     /// Renames a file, over another one if need be.

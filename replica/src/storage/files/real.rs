@@ -90,6 +90,10 @@ impl Files for RealFiles {
         fs::read(self.path.join(name))
     }
 
+    fn reader(&self, name: &str) -> io::Result<Box<dyn io::Read>> {
+        Ok(Box::new(File::open(self.path.join(name))?))
+    }
+
     fn create(&self, name: &str) -> io::Result<Box<dyn FileWriter>> {
         Ok(Box::new(RealWriter(File::create(self.writable(name)?)?)))
     }

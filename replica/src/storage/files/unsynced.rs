@@ -18,6 +18,10 @@ impl Files for Unsynced {
         self.0.read(name)
     }
 
+    fn reader(&self, name: &str) -> io::Result<Box<dyn io::Read>> {
+        self.0.reader(name)
+    }
+
     fn create(&self, name: &str) -> io::Result<Box<dyn FileWriter>> {
         Ok(Box::new(UnsyncedWriter(self.0.create(name)?)))
     }

@@ -1,0 +1,87 @@
+//! Takes the image of an [`App`], and guards against a clone that shares mutable state with the original.
+//!
+//! Such a clone picks up later commands, which a restart then applies a second time. So the start of the encoding is checksummed
+//! before the next command is applied, and every encoding is compared with the earlier ones.
+
+use std::any::TypeId;
+use std::io::{self, Write};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use super::{App, pack, unpack};
+use crate::core::snapshot::InParts;
+use crate::machine::{Image, message_of};
+
+/// How much the applying thread encodes: about a millisecond of work.
+const PREFIX_BYTES: usize = 128 << 10;
+
+/// The types whose clones were seen to change. The comparison can miss a change beyond the prefix, so they are not trusted again.
+static UNSTABLE_TYPES: Mutex<Vec<TypeId>> = Mutex::new(Vec::new());
+
+pub(super) fn take<A: App>(state: &A) -> Image {
+    let is_unstable = lock(&UNSTABLE_TYPES).contains(&TypeId::of::<A>());
+    let image = if is_unstable { encode_now(state) } else { encode_later(state) };
+    image.with_verifier(|_, image| unpack::<A>(image).map(drop))
+}
+
+fn encode_now<A: App>(state: &A) -> Image {
+    let mut bytes = Vec::new();
+    let encoded =
+        catch_unwind(AssertUnwindSafe(|| pack(state, &mut bytes).map_err(|error| error.to_string())));
+    let length = bytes.len();
+    match encoded.unwrap_or_else(|panic| Err(message_of(&*panic))) {
+        Ok(()) => Image::new(A::VERSION, move |out| out.write_all(&bytes)).with_bytes(length),
+        Err(reason) => Image::new(A::VERSION, move |_| Err(io::Error::other(reason.clone()))),
+    }
+}
+
+fn encode_later<A: App>(state: &A) -> Image {
+    let clone = CheckedClone { state: state.clone(), checksums: Mutex::default() };
+    // The full buffer ends the encoding. Other failures recur in the background and are reported there.
+    let _ = catch_unwind(AssertUnwindSafe(|| clone.write(&mut &mut vec![0; PREFIX_BYTES - 1][..])));
+    Image::new(A::VERSION, move |out| clone.write(out))
+}
+
+struct CheckedClone<A> {
+    state: A,
+    /// Length and CRC of each chunk when it was first encoded. An empty chunk marks the end.
+    checksums: Mutex<Vec<(usize, u32)>>,
+}
+
+impl<A: App> CheckedClone<A> {
+    fn write(&self, out: &mut dyn Write) -> io::Result<()> {
+        let (mut index, mut has_changed) = (0, false);
+        let mut write_chunk = |chunk: &[u8]| {
+            has_changed = has_changed || !self.is_unchanged(index, chunk);
+            index += 1;
+            if has_changed { Err(io::ErrorKind::InvalidData.into()) } else { out.write_all(chunk) }
+        };
+        let mut chunks = InParts::new(&mut write_chunk);
+        let written = pack(&self.state, &mut chunks).and_then(|()| chunks.end());
+        let written = written.and_then(|()| write_chunk(&[]));
+        if !has_changed {
+            return written;
+        }
+        let mut types = lock(&UNSTABLE_TYPES);
+        if !types.contains(&TypeId::of::<A>()) {
+            types.push(TypeId::of::<A>());
+        }
+        Err(io::Error::other(
+            "the snapshot changed after it was taken and was discarded. Does a clone of the application share its state, as \
+             Arc<RwLock<_>> does? From now on, this member pauses while it encodes a snapshot",
+        ))
+    }
+
+    fn is_unchanged(&self, index: usize, chunk: &[u8]) -> bool {
+        let checksum = (chunk.len(), crc32c::crc32c(chunk));
+        let mut checksums = lock(&self.checksums);
+        if index == checksums.len() {
+            checksums.push(checksum);
+        }
+        checksums[index] == checksum
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,76 @@
+//! Decodes an encoded snapshot as a stream, to prove that it can replace a log or an older backup.
+
+use std::fmt;
+use std::io::{self, BufReader, Read};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use electrode::courtesy::Courtesy;
+use zerocopy::{FromZeros, IntoBytes};
+
+use super::stream::PART_BYTES;
+use super::{Header, MAGIC, Snapshot, SnapshotError};
+use crate::machine::{Image, RestoreError, VerifyImage};
+
+/// Checks that the image in a snapshot can be decoded. It does not hold the state.
+#[non_exhaustive]
+pub struct Verifier(Arc<VerifyImage>);
+
+impl Verifier {
+    /// The verifier for images like this one, if the machine has set one with [`Image::with_verifier`].
+    pub fn of(image: &Image) -> Option<Self> {
+        image.verifier.clone().map(Self)
+    }
+
+    /// Decodes the image in `snapshot`. The checksum is left to [`verify`](super::verify).
+    pub fn decode(&self, snapshot: impl Read) -> io::Result<()> {
+        self.decode_image(BufReader::with_capacity(PART_BYTES, snapshot)).map_err(|error| {
+            let reason = match error {
+                SnapshotError::State(RestoreError::Unreadable(reason)) => reason,
+                error => error.to_string(),
+            };
+            io::Error::new(io::ErrorKind::InvalidData, format!("the snapshot cannot be decoded: {reason}"))
+        })
+    }
+
+    fn decode_image(&self, snapshot: impl Read) -> Result<(), SnapshotError> {
+        let mut snapshot = Courtesy::default().read(snapshot);
+        let mut header = Header::new_zeroed();
+        snapshot.read_exact(header.as_mut_bytes()).map_err(RestoreError::from)?;
+        if header.magic != MAGIC {
+            return Err(SnapshotError::Magic);
+        }
+        let version = header.image_version.get();
+        if header.is_counted() {
+            return Ok((self.0)(version, &mut header.image.as_bytes().chain(snapshot))?);
+        }
+        let mut image = snapshot.take(header.image.get());
+        (self.0)(version, &mut image)?;
+        if image.limit() > 0 {
+            return Err(SnapshotError::Inconsistent("the machine left some of its state unread"));
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Debug for Verifier {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Verifier")
+    }
+}
+
+impl Snapshot {
+    /// Frees this copy of the state, which makes room for the one that the verifier builds.
+    pub(crate) fn into_verifier(self) -> Option<Verifier> {
+        Verifier::of(&self.image)
+    }
+
+    /// Encodes the snapshot and checks that it can be decoded.
+    pub(crate) fn encode_verified(self) -> io::Result<Bytes> {
+        let bytes = self.try_encode()?;
+        if let Some(verifier) = self.into_verifier() {
+            verifier.decode(&bytes[..])?;
+        }
+        Ok(bytes)
+    }
+}
