@@ -12,7 +12,7 @@ use rmp::Marker;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::packed::{ignored_fields, is_shallow};
+use crate::packed::{ignored_fields, is_shallow, skip_value};
 pub use crate::packed::{pack, unpack};
 
 use crate::machine::{At, Changes, Ground, Halt, Image, RestoreError, StateMachine, Stats, Verb};
@@ -69,6 +69,10 @@ pub trait App: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 's
     type Answer: Serialize + DeserializeOwned;
     /// Of the layout of states and commands.
     const VERSION: u32 = 0;
+    /// The name that data directories, snapshots and backups record. A member refuses data with another name, so never change it.
+    ///
+    /// An application that had no name can be given one. Applications without a name are not told apart from each other.
+    const MACHINE_ID: &'static str = "";
 
     /// Executes a command: once, on every member.
     fn apply(&mut self, command: Self::Command, at: At) -> Self::Answer;
@@ -221,6 +225,17 @@ impl<A: App> StateMachine for Typed<A> {
 
     fn stats(&self) -> Stats {
         Stats { bytes: self.0.state_bytes(), ..Stats::default() }
+    }
+
+    fn machine_id(&self) -> String {
+        crate::machine_id::of_app(A::MACHINE_ID)
+    }
+
+    fn recognizes_command(&self, command: &[u8]) -> bool {
+        let Ok((version, payload)) = split_version(command) else { return false };
+        // The default `upgrade_command` ignores trailing bytes, so it can accept the start of a foreign command.
+        let is_prefix = || skip_value(payload) != Some(&[]) && unpack::<A::Command>(&mut &*payload).is_ok();
+        is_shallow(command) && Self::decode_payload(version, payload).is_ok() && !is_prefix()
     }
 }
 

@@ -18,6 +18,7 @@ pub mod client;
 pub mod core;
 pub mod digest;
 mod machine;
+mod machine_id;
 pub mod node;
 mod packed;
 mod plain;

@@ -6,7 +6,7 @@ use electrode::endpoint::Rests;
 use std::any::Any;
 use std::fmt;
 use std::io::{self, Read, Write};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 /// Longest answer to a write: each session keeps its last one, on every member.
 pub const ANSWER_BYTES_MAX: usize = 1024;
@@ -83,6 +83,17 @@ pub trait StateMachine: Send + 'static {
     /// How large the state is, as far as that is known without looking through it: asked after every op.
     fn stats(&self) -> Stats {
         Stats::default()
+    }
+
+    /// The name that data directories record. A member refuses a directory with another name, so never change it.
+    /// A machine that had no name can be given one. `app` and names that begin with `app:` belong to [`App`](crate::App).
+    fn machine_id(&self) -> String {
+        crate::machine_id::UNNAMED.into()
+    }
+
+    /// Whether a logged command has this machine's format, regardless of the state. This identifies a directory without a name.
+    fn recognizes_command(&self, _command: &[u8]) -> bool {
+        true
     }
 }
 
@@ -330,6 +341,14 @@ impl StateMachine for Box<dyn StateMachine> {
     fn stats(&self) -> Stats {
         (**self).stats()
     }
+
+    fn machine_id(&self) -> String {
+        (**self).machine_id()
+    }
+
+    fn recognizes_command(&self, command: &[u8]) -> bool {
+        (**self).recognizes_command(command)
+    }
 }
 
 /// Makes machines as they are before the first op.
@@ -348,6 +367,14 @@ impl<M> Maker<M> {
     /// A new one.
     pub fn make(&self) -> M {
         (self.0)()
+    }
+}
+
+impl<M: Send + 'static> Maker<M> {
+    /// Hands out `first` before it makes more, so that inspecting a machine costs the application no extra one.
+    pub(crate) fn starting_with(self, first: M) -> Self {
+        let first = Mutex::new(Some(first));
+        Self::new(move || first.lock().ok().and_then(|mut first| first.take()).unwrap_or_else(|| self.make()))
     }
 }
 

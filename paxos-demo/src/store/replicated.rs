@@ -110,6 +110,14 @@ impl StateMachine for KvStore {
         }
     }
 
+    fn machine_id(&self) -> String {
+        "paxos-demo:store".into()
+    }
+
+    fn recognizes_command(&self, command: &[u8]) -> bool {
+        Command::parse(command).is_ok()
+    }
+
     fn stats(&self) -> Stats {
         Stats { bytes: Some(self.memory_bytes()), items: Some(self.len() as u64), digest: self.contents() }
     }

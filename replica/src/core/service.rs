@@ -138,6 +138,7 @@ impl<M: StateMachine> Service<M> {
             clock_ms: self.clock_ms,
             history: self.history,
             contents: self.machine.stats().digest,
+            machine_tag: crate::machine_id::snapshot_tag(&self.machine.machine_id()),
             image: self.machine.image(),
             sessions: self.clients.snapshot(),
             electorate: self.electorate,

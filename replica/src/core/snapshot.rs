@@ -16,12 +16,18 @@
 //! Format 2 is that of the key-value store of `paxos-demo`: the version is 0, and the number of its pairs stands in place
 //! of the image's length ([`Image::counted`]).
 //!
+//! An [`App`](crate::App) has no digest. Its `contents` identify the application instead.
+//!
 //! The bytes come from a disk or from another replica, so reading is strict: what was not written by
 //! [`Snapshot::encode`] is refused, and memory is taken only for what is there.
 
+mod origin;
+mod restore;
 mod stream;
 mod verifier;
 
+pub use self::origin::Origin;
+use self::restore::restore_machine;
 pub(crate) use self::stream::InParts;
 pub use self::stream::SnapshotStream;
 pub use self::verifier::Verifier;
@@ -29,14 +35,14 @@ use crate::core::Electorate;
 use crate::core::client_table::{ClientTable, Sessions};
 use crate::core::large::{COMMAND_BYTES_MAX, Partial};
 use crate::digest::{Chain, Digest};
-use crate::machine::{At, Image, RestoreError, StateMachine};
+use crate::machine::{Image, RestoreError, StateMachine};
 use crate::wire::place::Places;
 use bytes::Bytes;
 use electrode::courtesy::Courtesy;
 use electrode::types::{OpNumber, ReplicaSet};
 use std::fmt;
 use std::fs::File;
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
 use thiserror::Error;
 use zerocopy::byteorder::little_endian::{U16, U32, U64};
@@ -149,6 +155,7 @@ pub struct Snapshot {
     pub(crate) clock_ms: u64,
     pub(crate) history: Chain,
     pub(crate) contents: u64,
+    pub(crate) machine_tag: Option<u64>,
     pub(crate) image: Image,
     pub(crate) sessions: Sessions,
     pub(crate) partial: Partial,
@@ -301,7 +308,7 @@ impl Snapshot {
             op: self.op.0.into(),
             clock_ms: self.clock_ms.into(),
             history: self.history.seed().into(),
-            contents: self.contents.into(),
+            contents: self.machine_tag.filter(|_| self.contents == 0).unwrap_or(self.contents).into(),
             image: self.image.counted.unwrap_or(image_bytes).into(),
             sessions: (self.sessions.len() as u64).into(),
         }
@@ -365,24 +372,7 @@ pub(crate) fn decode<M: StateMachine>(
     }
 
     let clock_ms = header.clock_ms.get();
-    machine.advance(At::new(header.op.get(), clock_ms));
-    if format == COUNTED {
-        let count = header.image.get().to_le_bytes();
-        machine.restore(image_version, &mut Courtesy::default().read((&count[..]).chain(&mut rest)))?;
-    } else {
-        let length = usize::try_from(header.image.get()).unwrap_or(usize::MAX);
-        let (mut image, behind) = rest.split_at_checked(length).ok_or(SnapshotError::Truncated("state"))?;
-        machine.restore(image_version, &mut Courtesy::default().read(&mut image))?;
-        if !image.is_empty() {
-            return Err(SnapshotError::Inconsistent("the machine left some of its state unread"));
-        }
-        rest = behind;
-    }
-    // A machine may have had no digest when it wrote the image, or may have none any more.
-    let (kept, digest) = (header.contents.get(), machine.stats().digest);
-    if kept != digest && (format == COUNTED || (kept != 0 && digest != 0)) {
-        return Err(SnapshotError::Inconsistent("the state does not have the digest that it should have"));
-    }
+    restore_machine(header, &mut rest, &mut machine)?;
 
     let sessions = header.sessions.get();
     if sessions > client_sessions_max as u64 {

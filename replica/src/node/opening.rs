@@ -219,6 +219,7 @@ impl Opening {
             state_bytes_max,
             id,
             keys: self.keys,
+            data_dir: self.data_dir,
             stored,
             endpoint,
         })
@@ -241,6 +242,7 @@ pub struct Opened {
     state_bytes_max: Option<u64>,
     id: ReplicaId,
     keys: Option<KeySource>,
+    data_dir: Option<PathBuf>,
     stored: storage::Opened,
     endpoint: Endpoint,
 }
@@ -268,8 +270,14 @@ impl Opened {
 
     /// The member itself, with what it remembers.
     pub fn into_driver<M: StateMachine>(self, machines: Maker<M>) -> Result<Driver<M>, OpenError> {
-        let Self { group, begins_with_all, state_bytes_max, id, keys, stored, mut endpoint } = self;
+        let Self { group, begins_with_all, state_bytes_max, id, keys, data_dir, stored, mut endpoint } = self;
         let storage::Opened { storage, first_life, persisted, past, log, snapshot, kernel_log, .. } = stored;
+        let machine = machines.make();
+        if let Some(dir) = data_dir.as_ref().filter(|_| !first_life) {
+            storage::check_machine(dir, &machine, &log)?;
+        }
+        let machine_id = machine.machine_id();
+        let machines = machines.starting_with(machine);
         let mut config = replica_config(&group, id, persisted.incarnation);
         config.born = persisted.born;
         config.met.clone_from(&persisted.met);
@@ -295,6 +303,10 @@ impl Opened {
             replica.set_state_bytes_max(bytes);
         }
         let mut driver = Driver::new(endpoint, replica, storage, group.log_slots)?;
+        if let Some(Err(error)) = data_dir.map(|dir| storage::machine_file::record(&dir, machine_id)) {
+            // A full disk must not stop a member in `memory` mode. The next start tries again.
+            driver.warn(&format!("cannot record the state machine in the data directory: {error}"));
+        }
         driver.renew_from(keys);
         driver.close_with(kernel_log);
         Ok(driver)

@@ -137,6 +137,19 @@ pub enum StorageError {
         /// Last op of the log.
         end: OpNumber,
     },
+    /// The directory of another state machine.
+    #[error(
+        "{} belongs to another state machine than `{expected}` ({evidence}). Open it with the program that wrote it. If its group \
+         has lost a majority, `paxos-demo recover` restarts it in place", path.display()
+    )]
+    WrongMachine {
+        /// The directory.
+        path: PathBuf,
+        /// The machine that tried to use it.
+        expected: String,
+        /// What shows that it belongs to another.
+        evidence: String,
+    },
 }
 
 impl StorageError {

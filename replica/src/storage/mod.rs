@@ -17,6 +17,7 @@ mod durability;
 pub mod encoder;
 mod error;
 pub mod files;
+pub(crate) mod machine_file;
 mod memory;
 mod past_file;
 pub(crate) mod process;
@@ -35,6 +36,7 @@ use electrode::types::{OpNumber, ReplicaId, View};
 
 pub use durability::Durability;
 pub use error::StorageError;
+pub use machine_file::check_machine;
 pub use memory::MemoryStorage;
 pub use process::{KernelLog, open as open_beside};
 pub use reader::{Contents, read};

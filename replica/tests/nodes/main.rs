@@ -2,6 +2,7 @@
 
 mod diverge;
 mod example;
+mod identity;
 #[cfg(feature = "ebpf")]
 mod kernel;
 mod life;

@@ -1,7 +1,9 @@
 use super::*;
 use crate::core::service::Service;
+use crate::machine::At;
 use crate::test_store::{Command, Store};
 use crate::wire::batch::BatchEntry;
+use std::io::Read;
 
 const SESSIONS: usize = 4;
 

@@ -1,0 +1,45 @@
+//! What the header of a snapshot or backup says about the state machine that wrote it.
+
+use std::io::Read;
+
+use zerocopy::{FromZeros, IntoBytes};
+
+use super::{Header, MAGIC};
+use crate::machine_id;
+
+/// The kind of state machine that wrote a snapshot.
+#[derive(Copy, Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Origin {
+    /// The key-value store of `paxos-demo`.
+    Store,
+    /// An [`App`](crate::App).
+    App,
+    /// A raw state machine, or an application on an earlier release. The store never writes this format.
+    NotStore,
+    /// Only decoding the image can tell.
+    Unknown,
+}
+
+impl Origin {
+    /// Reads the header of a snapshot. Returns `None` if there is none.
+    pub fn read(mut snapshot: impl Read) -> Option<Self> {
+        let mut header = Header::new_zeroed();
+        snapshot.read_exact(header.as_mut_bytes()).ok()?;
+        (header.magic == MAGIC).then(|| header.origin())
+    }
+}
+
+impl Header {
+    pub(super) fn origin(&self) -> Origin {
+        if self.is_counted() {
+            Origin::Store
+        } else if machine_id::is_snapshot_tag(self.contents.get()) {
+            Origin::App
+        } else if self.image_version.get() == 0 {
+            Origin::NotStore
+        } else {
+            Origin::Unknown
+        }
+    }
+}

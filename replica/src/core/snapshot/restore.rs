@@ -1,0 +1,63 @@
+//! Loads the image of a snapshot into a state machine, and checks that the two belong together.
+
+use std::io::Read;
+
+use electrode::courtesy::Courtesy;
+use zerocopy::IntoBytes;
+
+use super::{Header, Origin, SnapshotError};
+use crate::machine::{At, RestoreError, StateMachine};
+use crate::machine_id;
+
+/// Consumes the image at the start of `rest`.
+pub(super) fn restore_machine(
+    header: &Header,
+    rest: &mut &[u8],
+    machine: &mut impl StateMachine,
+) -> Result<(), SnapshotError> {
+    let restored = read_image(header, rest, machine);
+    let (kept, digest) = (header.contents.get(), machine.stats().digest);
+    // This comes first because a real digest can look like an application's tag.
+    if kept == digest {
+        return restored;
+    }
+    let (id, origin) = (machine.machine_id(), header.origin());
+    let is_foreign = match origin {
+        Origin::App => !machine_id::accepts_tag(&id, kept),
+        Origin::Store => machine_id::is_app(&id),
+        Origin::NotStore | Origin::Unknown => false,
+    };
+    if is_foreign {
+        return Err(
+            RestoreError::Unreadable(format!("it belongs to another state machine than `{id}`")).into()
+        );
+    }
+    restored?;
+    // A machine may have had no digest when it wrote the image, or may have none any more.
+    if header.is_counted() || (origin != Origin::App && kept != 0 && digest != 0) {
+        return Err(SnapshotError::Inconsistent("the state does not have the digest that it should have"));
+    }
+    Ok(())
+}
+
+fn read_image(
+    header: &Header,
+    rest: &mut &[u8],
+    machine: &mut impl StateMachine,
+) -> Result<(), SnapshotError> {
+    let version = header.image_version.get();
+    machine.advance(At::new(header.op.get(), header.clock_ms.get()));
+    if header.is_counted() {
+        return Ok(
+            machine.restore(version, &mut Courtesy::default().read(header.image.as_bytes().chain(rest)))?
+        );
+    }
+    let length = usize::try_from(header.image.get()).unwrap_or(usize::MAX);
+    let (mut image, behind) = rest.split_at_checked(length).ok_or(SnapshotError::Truncated("state"))?;
+    machine.restore(version, &mut Courtesy::default().read(&mut image))?;
+    if !image.is_empty() {
+        return Err(SnapshotError::Inconsistent("the machine left some of its state unread"));
+    }
+    *rest = behind;
+    Ok(())
+}

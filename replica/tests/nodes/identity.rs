@@ -1,0 +1,81 @@
+//! Data directories and snapshots belong to one application.
+
+use std::path::Path;
+
+use electrode::types::OpNumber;
+use electrode_replica::core::service::Service;
+use electrode_replica::node::config::Durability;
+use electrode_replica::storage::StorageError;
+use electrode_replica::{App, At, Group, Node, OpenError, Typed};
+use serde::{Deserialize, Serialize};
+
+use super::PATIENCE;
+
+macro_rules! counter {
+    ($type:ident, $id:literal) => {
+        #[derive(Clone, Default, Serialize, Deserialize)]
+        struct $type(u64);
+
+        impl App for $type {
+            type Command = ();
+            type Query = ();
+            type Answer = u64;
+            const MACHINE_ID: &'static str = $id;
+
+            fn apply(&mut self, (): (), _: At) -> u64 {
+                self.0 += 1;
+                self.0
+            }
+
+            fn read(&self, (): ()) -> u64 {
+                self.0
+            }
+        }
+    };
+}
+
+counter!(Unnamed, "");
+counter!(RenamedUnnamed, "");
+counter!(Orders, "orders");
+counter!(RenamedOrders, "orders");
+counter!(Tickets, "tickets");
+
+/// Starts a member and counts once. Returns `None` if the directory belongs to another machine.
+fn count<A: App<Command = (), Answer = u64>>(group: &Group, dir: &Path) -> Option<u64> {
+    match Node::<A>::builder(group.clone(), 0).data_dir(dir).bootstrap(true).timeout(PATIENCE).start() {
+        Err(OpenError::Storage(StorageError::WrongMachine { .. })) => None,
+        node => Some(node.unwrap().write(()).wait().unwrap()),
+    }
+}
+
+#[test]
+fn a_directory_follows_the_name_and_not_the_type() {
+    let temp = tempfile::tempdir().unwrap();
+    let (mut group, dir) = (Group::loopback(1).unwrap(), temp.path());
+    group.durability = Durability::Disk;
+    assert_eq!(count::<Unnamed>(&group, dir), Some(1));
+    assert_eq!(count::<RenamedUnnamed>(&group, dir), Some(2));
+    assert_eq!(count::<Orders>(&group, dir), Some(3));
+    assert_eq!(count::<Tickets>(&group, dir), None);
+    assert_eq!(count::<Unnamed>(&group, dir), None);
+    assert_eq!(count::<RenamedOrders>(&group, dir), Some(4));
+
+    std::fs::write(dir.join("machine.json"), "{").unwrap();
+    assert_eq!(count::<Orders>(&group, dir), Some(5));
+    assert_eq!(std::fs::read(dir.join("machine.json.damaged")).unwrap(), b"{");
+    assert_eq!(count::<Tickets>(&group, dir), None);
+}
+
+#[test]
+fn a_snapshot_follows_the_name_and_not_the_type() {
+    fn restores<Writer: App, Reader: App>() -> bool {
+        let bytes = Service::<Typed<Writer>>::new(8).snapshot(OpNumber(1)).encode();
+        Service::<Typed<Reader>>::restore(&bytes, 8).is_ok()
+    }
+    assert!(restores::<Orders, RenamedOrders>());
+    assert!(!restores::<Orders, Tickets>());
+    assert!(
+        restores::<Unnamed, Orders>() && restores::<Orders, Unnamed>(),
+        "a rolling upgrade adds the name"
+    );
+}
