@@ -302,6 +302,9 @@ impl<M: StateMachine> Driver<M> {
         if let Some(reception) = &mut self.inbox.reception {
             self.endpoint.count_events(reception.take_jobs(&self.replica));
             reception.look_after_calls(&self.replica);
+            if let Some(warning) = reception.probe_snapshots(&self.replica) {
+                self.inbox.events.warn(About::default(), &warning);
+            }
         }
         let inside = self.inbox.take_inside(&mut self.replica, self.way.since);
         if inside > 0 {

@@ -13,6 +13,7 @@ pub mod opening;
 pub mod process;
 mod reception;
 pub mod settings;
+mod snapshot_probe;
 mod text;
 pub mod vitals;
 

@@ -10,6 +10,7 @@ use electrode::types::View;
 use tokio::sync::watch;
 
 use super::handle::Status;
+use super::snapshot_probe::SnapshotProbe;
 use crate::client::Reason;
 use crate::client::bell::Listener;
 use crate::client::calls::Calls;
@@ -32,6 +33,7 @@ pub(crate) struct Reception {
     pub status: watch::Sender<Status>,
     pub applied: Arc<AtomicU64>,
     listener: Listener,
+    probe: SnapshotProbe,
     /// In which view somebody was last known to lead.
     led: Option<View>,
     /// When the present burst of packets was taken.
@@ -47,7 +49,7 @@ impl Reception {
         applied: Arc<AtomicU64>,
     ) -> Self {
         let (listener, led, now) = (Listener::default(), None, Instant::now());
-        Self { jobs, counter, calls, status, applied, listener, led, now }
+        Self { jobs, counter, calls, status, applied, listener, probe: SnapshotProbe::new(), led, now }
     }
 
     /// A burst begins.
@@ -91,6 +93,11 @@ impl Reception {
             }
         }
         self.calls.on_time(self.now);
+    }
+
+    /// Returns a warning if a trial snapshot of the application has failed.
+    pub fn probe_snapshots<M: StateMachine>(&mut self, replica: &Replica<M>) -> Option<String> {
+        self.probe.poll(replica, self.now)
     }
 
     /// Tells whoever watches what has changed, and wakes whoever has an answer.

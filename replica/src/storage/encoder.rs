@@ -14,7 +14,7 @@ use crate::machine::message_of;
 const PRIORITY: i32 = 10;
 
 /// This thread leaves the CPU to all others, if it may.
-pub(super) fn leave_the_cpu() {
+pub(crate) fn leave_the_cpu() {
     let _ = rustix::process::setpriority_process(None, PRIORITY);
 }
 

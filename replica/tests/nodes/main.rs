@@ -14,6 +14,7 @@ mod privileged;
 mod readme;
 mod releases;
 mod requests;
+mod snapshots;
 mod unknown_fields;
 
 use std::collections::BTreeMap;

@@ -1,0 +1,117 @@
+//! Takes trial snapshots of an [`App`](crate::App) while its state is small, to report a broken one before it is needed.
+//!
+//! In `memory` mode, the first real snapshot is taken when a member has already lost its state. In the other modes, the state may be
+//! too large by then for a shared clone to be detected reliably.
+
+use std::io;
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use crate::core::Replica;
+use crate::core::snapshot::InParts;
+use crate::machine::{Image, StateMachine, message_of};
+use crate::machine_id;
+use crate::storage::encoder::leave_the_cpu;
+
+/// The op of the first trial. The interval then doubles.
+const FIRST_OP: u64 = 16;
+const INTERVAL_OPS_MAX: u64 = 1 << 20;
+/// After this op, only followers in `memory` mode take trial snapshots, because a clone may be slow.
+const EARLY_OPS: u64 = 1 << 14;
+/// The trials end once the encoded state is larger.
+const IMAGE_BYTES_MAX: usize = 16 << 20;
+/// An image is held for this many ops, so that a shared clone changes, but at most for [`HOLD_TIME`].
+const HOLD_OPS: u64 = 8;
+const HOLD_TIME: Duration = Duration::from_secs(1);
+
+#[derive(Debug)]
+pub(crate) enum SnapshotProbe {
+    Waiting { until_op: u64 },
+    Holding { image: Image, until_op: u64, deadline: Instant },
+    Running(JoinHandle<Outcome>),
+    Ended,
+}
+
+#[derive(Debug)]
+pub(crate) enum Outcome {
+    Passed,
+    TooLarge,
+    Failed(String),
+}
+
+impl SnapshotProbe {
+    pub fn new() -> Self {
+        Self::Waiting { until_op: FIRST_OP }
+    }
+
+    /// Returns a warning when a trial has failed. No trial follows that one.
+    #[inline]
+    pub fn poll<M: StateMachine>(&mut self, replica: &Replica<M>, now: Instant) -> Option<String> {
+        let applied = replica.applied().0;
+        let is_due = match self {
+            Self::Waiting { until_op } => applied >= *until_op,
+            Self::Holding { until_op, deadline, .. } => applied >= *until_op || now >= *deadline,
+            Self::Running(thread) => thread.is_finished(),
+            Self::Ended => false,
+        };
+        if is_due { self.advance(replica, now) } else { None }
+    }
+
+    #[cold]
+    fn advance<M: StateMachine>(&mut self, replica: &Replica<M>, now: Instant) -> Option<String> {
+        let (applied, service) = (replica.applied().0, replica.service());
+        let later = Self::Waiting { until_op: applied + applied.min(INTERVAL_OPS_MAX) };
+        let is_skipped = service.state_bytes() > IMAGE_BYTES_MAX as u64
+            || applied > EARLY_OPS && (replica.config().durable || replica.is_leading());
+        *self = match std::mem::replace(self, Self::Ended) {
+            Self::Waiting { .. } if !machine_id::is_app(&service.machine().machine_id()) => Self::Ended,
+            Self::Waiting { .. } if is_skipped => later,
+            Self::Waiting { .. } => Self::Holding {
+                image: service.machine().image(),
+                until_op: applied + HOLD_OPS,
+                deadline: now + HOLD_TIME,
+            },
+            Self::Holding { image, .. } => thread::Builder::new()
+                .name("snapshot-probe".into())
+                .spawn(|| round_trip(image))
+                .map_or(later, Self::Running),
+            Self::Running(thread) => {
+                match thread.join().unwrap_or_else(|panic| Outcome::Failed(message_of(&*panic))) {
+                    Outcome::Passed => later,
+                    Outcome::TooLarge => Self::Ended,
+                    Outcome::Failed(reason) => {
+                        return Some(format!("a trial snapshot of the application failed: {reason}"));
+                    }
+                }
+            }
+            Self::Ended => Self::Ended,
+        };
+        None
+    }
+}
+
+fn round_trip(image: Image) -> Outcome {
+    leave_the_cpu();
+    let Image { version, write, verifier, .. } = image;
+    let mut bytes = Vec::new();
+    let mut out = InParts::new(|chunk| {
+        bytes.extend_from_slice(chunk);
+        if bytes.len() > IMAGE_BYTES_MAX { Err(io::ErrorKind::FileTooLarge.into()) } else { Ok(()) }
+    });
+    let written = write(&mut out).and_then(|()| out.end());
+    drop(write);
+    if let Err(error) = written {
+        return if bytes.len() > IMAGE_BYTES_MAX {
+            Outcome::TooLarge
+        } else {
+            Outcome::Failed(error.to_string())
+        };
+    }
+    match verifier.map(|verify| verify(version, &mut &bytes[..])) {
+        Some(Err(error)) => Outcome::Failed(format!(
+            "the snapshot cannot be decoded ({error}). A member that loses its state or falls far behind cannot recover until \
+             the application is fixed"
+        )),
+        _ => Outcome::Passed,
+    }
+}
