@@ -13,6 +13,7 @@ use electrode_replica::node::config::{ClusterConfig, ConfigError};
 use electrode_replica::node::key_file::KeyFileError;
 use electrode_replica::node::process::NodeStatus;
 
+use super::backup_file::{Contents, PendingBackup};
 use super::moment::{ANSWER_TIMEOUT, voters};
 use super::reach::{self, ReachError};
 use super::rescue::{RescueError, rescue};
@@ -136,26 +137,24 @@ pub fn backup(args: &BackupArgs) -> Result<(), BackupError> {
     if args.file.is_dir() {
         return Err(BackupError::Directory(args.file.clone()));
     }
-    let unfinished = unfinished(&args.file);
-    let taken = match (&args.data_dir, args.from) {
-        (Some(dir), Some(id)) => rescue(&config, id, dir, args.kernel_logs.as_deref(), &unfinished)
-            .map(|done| (id, done))
-            .map_err(Into::into),
-        _ => from_group(args, &config, &unfinished),
+    let cannot_write = || io_error(format!("write {}", args.file.display()));
+    let pending = PendingBackup::create(&args.file).map_err(cannot_write())?;
+    let (member, Progress { op, total_bytes, .. }) = match (&args.data_dir, args.from) {
+        (Some(dir), Some(id)) => (id, rescue(&config, id, dir, args.kernel_logs.as_deref(), pending.path())?),
+        _ => from_group(args, &config, pending.path())?,
     };
     let replaces = args.file.exists();
-    let finish = |done| {
-        std::fs::rename(&unfinished, &args.file)
-            .map_err(io_error(format!("rename {}", unfinished.display())))?;
-        Ok(done)
+    let contents = match pending.commit().map_err(cannot_write())? {
+        Contents::Store => "the store",
+        Contents::Application => {
+            eprintln!(
+                "warning: this group does not run the store. Only its own program can decode the backup; `restore` cannot"
+            );
+            "the state of an application"
+        }
     };
-    let taken = taken.and_then(finish);
-    if taken.is_err() {
-        let _ = std::fs::remove_file(&unfinished);
-    }
-    let (member, Progress { op, total_bytes, .. }) = taken?;
     println!(
-        "{}: the store after op {op}, {} KiB, from replica {member}{}",
+        "{}: {contents} after op {op}, {} KiB, from replica {member}{}",
         args.file.display(),
         total_bytes.div_ceil(1024),
         if replaces { ", in place of the file that was there" } else { "" }
@@ -211,10 +210,4 @@ fn copy(group: &Group, member: usize, oldest: OpNumber, file: &Path) -> Result<P
 
 fn tell(Progress { bytes, total_bytes, .. }: Progress) {
     eprintln!("{} of {} MiB", bytes >> 20, total_bytes >> 20);
-}
-
-fn unfinished(file: &Path) -> PathBuf {
-    let mut name = file.as_os_str().to_owned();
-    name.push(".part");
-    name.into()
 }

@@ -1,9 +1,10 @@
 //! `backup --from N --data-dir DIR`: what a replica that does not run has on its disk.
 
-use std::io::Write;
+use std::io::Cursor;
 use std::path::{Path, PathBuf};
 
 use electrode::types::{OpNumber, ReplicaId};
+use electrode_replica::StateMachine;
 use electrode_replica::client::copy::Progress;
 use electrode_replica::core::CLIENT_SESSIONS_MAX;
 use electrode_replica::core::service::Service;
@@ -12,6 +13,7 @@ use electrode_replica::node::config::{ClusterConfig, Durability};
 use electrode_replica::storage::{self, STATE_FILE, StorageError};
 use electrode_replica::wire::batch;
 
+use super::backup_file::Contents;
 use crate::store::KvStore;
 
 /// Why nothing could be rescued.
@@ -56,6 +58,14 @@ pub(super) fn rescue(
     let storage::Contents { snapshot, log, warnings, .. } =
         storage::read(data_dir, kernel_logs, durability, id, config.config_hash())?;
     warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
+    let store = KvStore::default();
+    storage::check_machine(data_dir, &store, &log)?;
+    if let Some((_, bytes)) = &snapshot
+        && matches!(Contents::of(Cursor::new(bytes)), Ok(Contents::Application))
+    {
+        let (path, evidence) = (data_dir.to_owned(), "its snapshot has another format".into());
+        return Err(StorageError::WrongMachine { path, expected: store.machine_id(), evidence }.into());
+    }
     let (mut service, mut op) = match &snapshot {
         Some((_, bytes)) => Service::<KvStore>::restore(bytes, CLIENT_SESSIONS_MAX)?,
         None => (Service::new(CLIENT_SESSIONS_MAX), OpNumber(0)),
@@ -75,8 +85,6 @@ pub(super) fn rescue(
         return Err(RescueError::Empty);
     }
     let bytes = service.snapshot(op).encode();
-    let mut out = std::fs::File::create(file)?;
-    out.write_all(&bytes)?;
-    out.sync_all()?;
+    std::fs::write(file, &bytes)?;
     Ok(Progress { op, bytes: bytes.len() as u64, total_bytes: bytes.len() as u64 })
 }

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use clap::Args;
@@ -11,6 +11,7 @@ use electrode_replica::core::snapshot::SnapshotError;
 use electrode_replica::node::config::ConfigError;
 use electrode_replica::{Call, RawClient, Reason, WriteError};
 
+use super::backup_file::Contents;
 use super::reach::{self, ReachError};
 use crate::store::{
     Command, CommandError, Expiry, KvStore, Outcome, Pair, SHORT_COMMANDS_MAX, SetOptions, Strings,
@@ -101,14 +102,35 @@ pub enum RestoreError {
 /// Pairs on their way, and how many.
 type Sent = (usize, Call<Vec<u8>, WriteError>);
 
+fn io_error(what: String) -> impl FnOnce(io::Error) -> RestoreError {
+    |source| RestoreError::Io { what, source }
+}
+
+fn refusal(what: &str, reason: &str) -> RestoreError {
+    io_error(what.into())(io::Error::other(reason))
+}
+
+/// Reads a backup of the store.
+pub(super) fn load(file: &Path) -> Result<Service<KvStore>, RestoreError> {
+    let bytes = std::fs::read(file).map_err(io_error(format!("read {}", file.display())))?;
+    let restored = Service::restore(&bytes, SESSIONS_MAX);
+    let is_intact = !matches!(restored, Err(SnapshotError::Checksum | SnapshotError::Version(_)));
+    if is_intact && matches!(Contents::of(io::Cursor::new(&bytes)), Ok(Contents::Application)) {
+        return Err(refusal(
+            &format!("restore {}", file.display()),
+            "it belongs to another state machine than the store of this release. Keep the group's data directories: with durability \
+             `process` or `disk`, `paxos-demo recover` restarts it in place",
+        ));
+    }
+    let (service, _) =
+        restored.map_err(|source| RestoreError::NoBackup { file: file.display().to_string(), source })?;
+    Ok(service)
+}
+
 /// Writes all pairs of a backup that have not expired.
 pub fn restore(args: &RestoreArgs) -> Result<(), RestoreError> {
-    let io_error = |what: String| |source| RestoreError::Io { what, source };
     let group = electrode_replica::Group::load(&args.config)?;
-    let bytes = std::fs::read(&args.file).map_err(io_error(format!("read {}", args.file.display())))?;
-    let (service, _) = Service::<KvStore>::restore(&bytes, SESSIONS_MAX)
-        .map_err(|source| RestoreError::NoBackup { file: args.file.display().to_string(), source })?;
-    drop(bytes);
+    let service = load(&args.file)?;
     reach::enter(args.netns.as_deref(), &args.config, &group)?;
     let client = RawClient::connect(&group).map_err(io_error("open a socket".into()))?;
     let keys = keys_of(&client)?;
@@ -150,14 +172,14 @@ fn keys_of(client: &RawClient) -> Result<i64, RestoreError> {
         Ok(answer) => answer,
         Err(_) => client.read(Command::DbSize.encoded()?).wait()?,
     };
-    Ok(match Outcome::parse(&answer)? {
-        Outcome::Integer(keys) => keys,
-        Outcome::Values(sizes) => {
+    match Outcome::parse(&answer) {
+        Ok(Outcome::Integer(keys)) => Ok(keys),
+        Ok(Outcome::Values(sizes)) => {
             let keys = sizes.iter().flatten().filter_map(|size| size.first_chunk());
-            keys.map(|keys| i64::from_le_bytes(*keys)).sum()
+            Ok(keys.map(|keys| i64::from_le_bytes(*keys)).sum())
         }
-        _ => 0,
-    })
+        _ => Err(refusal("restore into this group", "it runs another state machine than the store")),
+    }
 }
 
 struct Writer {
