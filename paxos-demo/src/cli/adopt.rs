@@ -1,16 +1,19 @@
 //! `adopt`: the last resort. What one survivor holds becomes the store of a new group, which the old one's replicas and clients do not hear.
 
+mod next_config;
+
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
 use electrode_replica::node::config::{ClusterConfig, ConfigError};
 
+use self::next_config::NextConfig;
 use super::backup::{BackupArgs, BackupError, backup, source};
 use super::moment::ANSWER_TIMEOUT;
 use super::reach::{self, ReachError};
-use super::restore::{RestoreArgs, RestoreError, restore};
+use super::restore::{RestoreArgs, RestoreError, load, restore};
 use crate::store::client::Client;
 use crate::store::session::Group;
 
@@ -24,7 +27,7 @@ pub struct AdoptArgs {
     #[command(flatten)]
     #[allow(missing_docs)]
     pub survivor: BackupArgs,
-    /// The new group's cluster.toml. If there is none it is written: the old one with the next `group`.
+    /// The new group's cluster.toml. If there is none it is written: the old one with the next `group` and the last voters.
     #[arg(long, value_name = "FILE")]
     pub into: PathBuf,
 }
@@ -69,15 +72,20 @@ pub(super) fn adopt(args: &AdoptArgs) -> Result<(), AdoptError> {
     if serves(&reach::as_it_is(&old))? {
         return Err(AdoptError::Serves);
     }
-    if !into.exists() {
-        let written = write_next(&survivor.config, old.group, into);
-        written.map_err(|source| ConfigError::Write { path: into.clone(), source })?;
-    }
-    let new = ClusterConfig::load(into)?;
-    if new.group == old.group {
+    if into.exists() && ClusterConfig::load(into)?.group == old.group {
         return Err(AdoptError::SameGroup(into.clone()));
     }
+    let cannot_write = |source| ConfigError::Write { path: into.clone(), source };
+    // A wrong path must fail before the backup exists, because that blocks a second attempt.
+    let pending = (!into.exists()).then(|| NextConfig::create(into)).transpose().map_err(cannot_write)?;
     backup(survivor)?;
+    let service = load(&survivor.file)?;
+    if let Some(pending) = pending {
+        let members = next_config::members(&old, service.electorate(), service.places(), survivor.from);
+        pending.write(&survivor.config, &old, &members.map_err(cannot_write)?).map_err(cannot_write)?;
+    }
+    drop(service);
+    let new = ClusterConfig::load(into)?;
     if survivor.data_dir.is_some() {
         eprintln!(
             "That is all that its disk holds. Its last ops may never have been acknowledged, and what the others acknowledged without it is \
@@ -103,10 +111,4 @@ pub(super) fn adopt(args: &AdoptArgs) -> Result<(), AdoptError> {
 fn serves(config: &ClusterConfig) -> io::Result<bool> {
     let group = Group::with_key_of(config).map_err(io::Error::other)?;
     Ok(source(&Client::open(group)?.statuses(ANSWER_TIMEOUT)?, config.voters()).is_some())
-}
-
-fn write_next(old: &Path, group: u32, new: &Path) -> io::Result<()> {
-    let mut file: toml_edit::DocumentMut = std::fs::read_to_string(old)?.parse().map_err(io::Error::other)?;
-    file["group"] = toml_edit::value(i64::from(group.checked_add(1).unwrap_or(1)));
-    std::fs::write(new, file.to_string())
 }

@@ -13,6 +13,7 @@ use electrode_replica::{Call, RawClient, Reason, WriteError};
 
 use super::backup_file::Contents;
 use super::reach::{self, ReachError};
+use crate::store::databases::database_of;
 use crate::store::{
     Command, CommandError, Expiry, KvStore, Outcome, Pair, SHORT_COMMANDS_MAX, SetOptions, Strings,
 };
@@ -25,6 +26,8 @@ const TOGETHER_BYTES: usize = 32 << 10;
 const AHEAD: usize = 16;
 /// Between two lines about how far it is.
 const TELL_EVERY: Duration = Duration::from_secs(2);
+/// Between two attempts to write a key outside database 0.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Options of `restore`.
 #[derive(Debug, Args)]
@@ -142,6 +145,9 @@ pub fn restore(args: &RestoreArgs) -> Result<(), RestoreError> {
     let store = service.machine();
     let lives = |pair: &Pair| pair.deadline_ms.is_none_or(|at| at > now_ms);
     let keys = store.iter().filter(|(_, pair)| lives(pair)).count();
+    if let Some((key, pair)) = store.iter().find(|(key, pair)| database_of(key).0 != 0 && lives(pair)) {
+        enable_databases(&client, &set_command(key, pair)?, keys, group.timeouts.request_timeout())?;
+    }
     let mut writer = Writer { client, keys, written: 0, sent: VecDeque::new(), told_at: Instant::now() };
     let (mut together, mut bytes) = (Vec::new(), 0);
     for (key, pair) in store.iter().filter(|(_, pair)| lives(pair)) {
@@ -151,11 +157,7 @@ pub fn restore(args: &RestoreArgs) -> Result<(), RestoreError> {
             bytes = 0;
         }
         bytes += length;
-        let expiry = pair.deadline_ms.map_or(Expiry::Never, |at| Expiry::At(at as i64));
-        let options = SetOptions { expiry, ..SetOptions::default() };
-        let mut command = Vec::new();
-        Command::SetWith { key, value: &pair.value, options }.encode(&mut command)?;
-        together.push(command);
+        together.push(set_command(key, pair)?);
     }
     writer.write(&together)?;
     while !writer.sent.is_empty() {
@@ -163,6 +165,34 @@ pub fn restore(args: &RestoreArgs) -> Result<(), RestoreError> {
     }
     println!("{keys} keys were written, {} had expired", store.iter().count() - keys);
     Ok(())
+}
+
+fn set_command(key: &[u8], pair: &Pair) -> Result<Vec<u8>, CommandError> {
+    let expiry = pair.deadline_ms.map_or(Expiry::Never, |at| Expiry::At(at as i64));
+    let options = SetOptions { expiry, ..SetOptions::default() };
+    Command::SetWith { key, value: &pair.value, options }.encoded()
+}
+
+/// Writes one key outside database 0 before all others, so that a group that refuses such keys is left unchanged.
+/// The leader refuses them until the members have announced their protocol version.
+fn enable_databases(
+    client: &RawClient,
+    set: &[u8],
+    keys: usize,
+    timeout: Duration,
+) -> Result<(), RestoreError> {
+    let since = Instant::now();
+    while since.elapsed() < timeout {
+        match client.write(set.to_vec()).wait() {
+            Err(WriteError::NotApplied(Reason::Refused)) => std::thread::sleep(RETRY_PAUSE),
+            Err(source) => return Err(RestoreError::Write { written: 0, keys, source }),
+            Ok(_) => return Ok(()),
+        }
+    }
+    Err(refusal(
+        "restore keys outside database 0",
+        "a member is down or runs a release with only one database. Nothing was written: start or upgrade that member and retry",
+    ))
 }
 
 /// Keys of the group, in all its databases.

@@ -1,5 +1,8 @@
 //! A store goes into a file and into another group.
 
+mod adopt;
+mod identity;
+
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -167,7 +170,7 @@ fn a_survivor_is_adopted_by_a_new_group() {
     };
     let mut adopts =
         spawn(Command::new(program()).args(["adopt", "--config"]).arg(own).args(flags).arg(&file));
-    wait_for("the survivor's state", || file.exists().then_some(()));
+    wait_for("the survivor's state", || (file.exists() && into.exists()).then_some(()));
     assert!(refused(&run("adopt", &old, &flags, &file)).contains("is there already"));
     old.kill(2).unwrap();
     let _new = [0, 1, 2].map(|id| {
@@ -183,4 +186,19 @@ fn a_survivor_is_adopted_by_a_new_group() {
         old.statuses(std::time::Duration::from_millis(200)).unwrap().iter().all(Option::is_none),
         "old clients are not heard"
     );
+}
+
+#[test]
+fn two_backups_do_not_write_the_same_file() {
+    let temp = tempfile::tempdir().unwrap();
+    let [file, part] = ["store.backup", "store.backup.part"].map(|name| temp.path().join(name));
+    let cluster = start(loopback(1));
+    cluster.client().unwrap().put(b"key", b"value").unwrap();
+    std::fs::write(&part, "in progress").unwrap();
+    let other = std::fs::File::open(&part).unwrap();
+    rustix::fs::flock(&other, rustix::fs::FlockOperation::LockExclusive).unwrap();
+    assert!(refused(&run("backup", &cluster, &[], &file)).contains("another backup"));
+    assert_eq!(std::fs::read(&part).unwrap(), b"in progress");
+    rustix::fs::flock(&other, rustix::fs::FlockOperation::Unlock).unwrap();
+    done(&run("backup", &cluster, &[], &file));
 }

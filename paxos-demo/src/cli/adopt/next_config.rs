@@ -1,0 +1,147 @@
+//! The cluster.toml of the group that `adopt` founds.
+//!
+//! The old file lists the founders as voters, even if all were replaced since. The survivor's state has the actual membership.
+
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+
+use electrode::types::ReplicaId;
+use electrode_replica::core::Electorate;
+use electrode_replica::node::config::ClusterConfig;
+use electrode_replica::wire::place::Places;
+use tempfile::NamedTempFile;
+use toml_edit::{ArrayOfTables, DocumentMut, Table, value};
+
+/// A member of the new group.
+pub(super) struct Member {
+    old_index: usize,
+    address: String,
+    votes: bool,
+}
+
+/// The new members, voters first. After a change of voters, a learner cannot be told from a removed member, so only `survivor` stays one.
+pub(super) fn members(
+    old: &ClusterConfig,
+    electorate: Option<Electorate>,
+    places: &Places,
+    survivor: Option<usize>,
+) -> io::Result<Vec<Member>> {
+    let voters = electorate.unwrap_or(Electorate::founders(old.voters())).voters();
+    let learners = (0..old.replicas.len() as u8)
+        .map(ReplicaId)
+        .filter(|id| !voters.contains(*id) && (electorate.is_none() || survivor == Some(id.index())));
+    let member = |id: ReplicaId| {
+        let address = address(old, places, id).ok_or_else(|| {
+            io::Error::other(format!("replica {id} votes, but the old configuration does not list it"))
+        })?;
+        Ok(Member { old_index: id.index(), address, votes: voters.contains(id) })
+    };
+    voters.iter().chain(learners).map(member).collect()
+}
+
+/// Keeps the file's address or host name, unless the log has moved the member away from it.
+fn address(old: &ClusterConfig, places: &Places, id: ReplicaId) -> Option<String> {
+    let listed = old.replicas.get(id.index()).copied();
+    let moved = places.get(id).filter(|place| {
+        listed.is_none_or(|listed| {
+            listed != place.address && !listed.ip().is_unspecified() && place.overrules(listed)
+        })
+    });
+    match moved {
+        Some(place) => Some(place.address.to_string()),
+        None => {
+            old.host_names.addresses.get(&id.index()).cloned().or(listed.map(|listed| listed.to_string()))
+        }
+    }
+}
+
+/// The new file, which appears complete or not at all.
+pub(super) struct NextConfig<'a> {
+    path: &'a Path,
+    file: NamedTempFile,
+}
+
+impl<'a> NextConfig<'a> {
+    pub fn create(path: &'a Path) -> io::Result<Self> {
+        let permissions = std::os::unix::fs::PermissionsExt::from_mode(0o666);
+        Ok(Self {
+            path,
+            file: tempfile::Builder::new().permissions(permissions).tempfile_in(directory(path)?)?,
+        })
+    }
+
+    /// Writes the settings of the old file with these members, and prints their new indexes.
+    pub fn write(mut self, old_path: &Path, old: &ClusterConfig, members: &[Member]) -> io::Result<()> {
+        let mut document: DocumentMut =
+            std::fs::read_to_string(old_path)?.parse().map_err(io::Error::other)?;
+        document["group"] = value(i64::from(old.group.checked_add(1).unwrap_or(1)));
+        document.remove("replicas");
+        document["replicas"] = (0..).zip(members).map(table).collect::<ArrayOfTables>().into();
+        if directory(old_path)? != directory(self.path)? {
+            for (key, file) in [("key_file", &old.key_file), ("client_key_file", &old.client_key_file)] {
+                if let Some(file) = file {
+                    document[key] = value(std::path::absolute(file)?.display().to_string());
+                }
+            }
+        }
+        self.file.write_all(document.to_string().as_bytes())?;
+        self.file.as_file().sync_all()?;
+        self.file.persist_noclobber(self.path)?;
+        for (index, Member { old_index, address, votes }) in members.iter().enumerate() {
+            let role = if *votes { "voter" } else { "learner" };
+            eprintln!(
+                "{}: --id {index} is a {role} at {address} (replica {old_index} of the old group)",
+                self.path.display()
+            );
+        }
+        Ok(())
+    }
+}
+
+fn table((index, member): (i64, &Member)) -> Table {
+    let mut table = Table::new();
+    table["index"] = value(index);
+    table["address"] = value(&member.address);
+    if !member.votes {
+        table["votes"] = value(false);
+    }
+    table
+}
+
+fn directory(file: &Path) -> io::Result<PathBuf> {
+    let mut path = std::path::absolute(file)?;
+    path.pop();
+    Ok(path)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::SocketAddr;
+
+    use electrode::types::{OpNumber, ReplicaSet};
+
+    use super::*;
+
+    #[test]
+    fn a_stale_file_is_completed_from_the_log() {
+        let host = |host| SocketAddr::from(([127, 0, 0, host], 7100));
+        let [old_dir, new_dir] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let [old_path, new_path] = [&old_dir, &new_dir].map(|dir| dir.path().join("cluster.toml"));
+        let founders = ClusterConfig::new(7, [1, 2, 3, 4].map(host).into());
+        ClusterConfig { key_file: Some("group.key".into()), ..founders }.save(&old_path).unwrap();
+        let old = ClusterConfig::load(&old_path).unwrap();
+
+        let electorate = Some(Electorate::new(OpNumber(9), ReplicaSet::from_mask(0b11100)));
+        let mut places = Places::default();
+        assert!(members(&old, electorate, &places, None).is_err(), "replica 4 has no address");
+        let moved = places.next(ReplicaId(3), OpNumber(1), Some(host(4)), host(40));
+        let added = places.next(ReplicaId(4), OpNumber(2), None, host(5));
+        places.learn([&moved, &added]);
+        let members = members(&old, electorate, &places, Some(1)).unwrap();
+        NextConfig::create(&new_path).unwrap().write(&old_path, &old, &members).unwrap();
+
+        let expected =
+            ClusterConfig { group: 8, replicas: [3, 40, 5, 2].map(host).into(), observers: 1, ..old };
+        assert_eq!(ClusterConfig::load(&new_path).unwrap(), expected);
+    }
+}

@@ -1,0 +1,70 @@
+//! `adopt` after membership changes, and into an incomplete group.
+
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use electrode_replica::{Group, Membership, RawNode};
+use paxos_demo::config::Durability;
+use paxos_demo::store::databases::name_in;
+use paxos_demo::store::{self, KvStore};
+
+use crate::common::{KillOnDrop, PATIENCE, program, wait_for};
+
+fn start(group: &Group, id: u8, dir: &Path, without_missing: bool) -> RawNode {
+    let builder = RawNode::builder(group.clone(), id, KvStore::default).bootstrap(true).timeout(PATIENCE);
+    let dir = dir.join(format!("{}-{id}", group.group));
+    builder.data_dir(dir).without_missing(without_missing).start().unwrap()
+}
+
+/// Makes the last three members the voters, stops all, and adopts the last one into a group that lacks a member.
+fn adopt_last_member(founders: usize, members: u8) {
+    let temp = tempfile::tempdir().unwrap();
+    let dir = temp.path();
+    let mut old = Group::loopback(members).unwrap();
+    (old.durability, old.observers) = (Durability::Disk, usize::from(members) - founders);
+    old.save(&dir.join("cluster.toml")).unwrap();
+    let nodes: Vec<_> = (0..members).map(|id| start(&old, id, dir, false)).collect();
+    let mut membership = Membership::connect(&old).unwrap().timeout(PATIENCE);
+    for member in founders..nodes.len() {
+        wait_for("the replacement", || membership.replace(member - founders, member).ok());
+    }
+    let keys = [0, 1].map(|database| name_in(database, b"key"));
+    let get = |key: &[u8]| store::Command::Get { key }.encoded().unwrap();
+    let survivor = members - 1;
+    for key in &keys {
+        let node = &nodes[usize::from(survivor)];
+        let set = store::Command::Set { key, value: b"value" }.encoded().unwrap();
+        wait_for("the write", || node.write(set.clone()).wait().ok());
+        wait_for("the survivor to apply it", || {
+            node.read_local(get(key)).wait().ok().filter(|answer| answer.ends_with(b"value"))
+        });
+    }
+    drop(nodes);
+
+    let line = format!("adopt --from {survivor} --data-dir {}-{survivor} --into new.toml backup", old.group);
+    let mut command = Command::new(program());
+    let mut adopt =
+        KillOnDrop(command.current_dir(dir).args(line.split(' ')).stdout(Stdio::null()).spawn().unwrap());
+    let new = wait_for("the new configuration", || Group::load(dir.join("new.toml")).ok());
+    assert_eq!(new.replicas[..new.voters()], old.replicas[usize::from(members) - 3..]);
+    let nodes = [0, 2].map(|id| start(&new, id, dir, true));
+    assert!(wait_for("adopt to end", || adopt.0.try_wait().unwrap()).success());
+    for key in &keys {
+        assert!(nodes[0].read(get(key)).wait().unwrap().ends_with(b"value"));
+    }
+
+    let late = start(&new, 1, dir, false);
+    wait_for("the missing member to catch up", || {
+        late.read_local(get(&keys[1])).wait().ok().filter(|answer| answer.ends_with(b"value"))
+    });
+}
+
+#[test]
+fn the_last_voters_found_the_new_group() {
+    adopt_last_member(3, 6);
+}
+
+#[test]
+fn all_databases_are_restored_while_a_member_is_missing() {
+    adopt_last_member(3, 3);
+}

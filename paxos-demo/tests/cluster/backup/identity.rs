@@ -1,0 +1,99 @@
+//! The data of an application is never taken for the store's, nor the reverse.
+
+use std::path::Path;
+use std::process::{Command, Output};
+
+use electrode_replica::{App, At, Group, Node, OpenError, RawNode};
+use paxos_demo::config::Durability;
+use paxos_demo::store::{self, KvStore};
+use serde::{Deserialize, Serialize};
+
+use super::{done, refused};
+use crate::common::{PATIENCE, program};
+
+/// Its commands begin with the opcode of SET, and it can decode the start of a SET.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Sum(u64);
+
+impl App for Sum {
+    type Command = u64;
+    type Query = u64;
+    type Answer = u64;
+    const VERSION: u32 = 2;
+
+    fn apply(&mut self, amount: u64, _: At) -> u64 {
+        self.0 += amount;
+        self.0
+    }
+
+    fn read(&self, _: u64) -> u64 {
+        self.0
+    }
+}
+
+fn group_in(dir: &Path) -> Group {
+    let mut group = Group::loopback(1).unwrap();
+    group.durability = Durability::Disk;
+    group.save(&dir.join("cluster.toml")).unwrap();
+    group
+}
+
+fn start_app(group: &Group, dir: &Path) -> Result<Node<Sum>, OpenError> {
+    Node::builder(group.clone(), 0).data_dir(dir).bootstrap(true).timeout(PATIENCE).start()
+}
+
+fn start_store(group: &Group, dir: &Path) -> Result<RawNode, OpenError> {
+    RawNode::builder(group.clone(), 0, KvStore::default)
+        .data_dir(dir)
+        .bootstrap(true)
+        .timeout(PATIENCE)
+        .start()
+}
+
+fn run(dir: &Path, line: &str) -> Output {
+    Command::new(program()).current_dir(dir).args(line.split(' ')).output().unwrap()
+}
+
+#[test]
+fn the_store_refuses_the_directory_of_an_application() {
+    let temp = tempfile::tempdir().unwrap();
+    let (group, data) = (group_in(temp.path()), temp.path().join("data"));
+    assert_eq!(start_app(&group, &data).unwrap().write(7).wait(), Ok(7));
+    for is_recorded in [true, false] {
+        if !is_recorded {
+            std::fs::remove_file(data.join("machine.json")).unwrap();
+        }
+        for command in ["backup", "adopt --into new.toml"] {
+            let error = refused(&run(temp.path(), &format!("{command} --from 0 --data-dir data out")));
+            assert!(error.contains("another state machine") && error.contains("recover"), "{error}");
+            assert!(!temp.path().join("out").exists() && !temp.path().join("new.toml").exists());
+        }
+        let error = start_store(&group, &data).unwrap_err().to_string();
+        assert!(error.contains("another state machine"), "{error}");
+        assert_eq!(data.join("machine.json").exists(), is_recorded);
+    }
+    assert_eq!(start_app(&group, &data).unwrap().read(0).wait(), Ok(7));
+    assert!(data.join("machine.json").exists());
+}
+
+#[test]
+fn backups_and_directories_of_the_store_stay_apart_from_an_application() {
+    let temp = tempfile::tempdir().unwrap();
+    let (group, data) = (group_in(temp.path()), temp.path().join("store"));
+    let set = store::Command::Set { key: b"key", value: b"value" }.encoded().unwrap();
+    start_store(&group, &data).unwrap().write(set).wait().unwrap();
+    assert!(start_app(&group, &data).is_err());
+    std::fs::remove_file(data.join("machine.json")).unwrap();
+    assert!(start_app(&group, &data).unwrap_err().to_string().contains("another state machine"));
+    done(&run(temp.path(), "backup --from 0 --data-dir store store.backup"));
+    assert!(!data.join("machine.json").exists(), "a backup records nothing in the directory");
+
+    let app = start_app(&group, &temp.path().join("app")).unwrap();
+    assert_eq!(app.write(1).wait(), Ok(1));
+    assert!(done(&run(temp.path(), "backup app.backup")).contains("the state of an application"));
+    assert!(refused(&run(temp.path(), "restore app.backup")).contains("another state machine"));
+    assert!(refused(&run(temp.path(), "restore store.backup")).contains("another state machine"));
+    let before = std::fs::read(temp.path().join("store.backup")).unwrap();
+    assert!(refused(&run(temp.path(), "backup store.backup")).contains("another state machine"));
+    assert_eq!(std::fs::read(temp.path().join("store.backup")).unwrap(), before);
+}
