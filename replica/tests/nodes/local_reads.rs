@@ -5,7 +5,7 @@ use std::time::Instant;
 use electrode_replica::node::config::Durability;
 use electrode_replica::{Group, Node};
 
-use super::{PATIENCE, Visits};
+use super::{PATIENCE, Visits, wait_until};
 
 const WRITES: u64 = 50;
 
@@ -34,6 +34,9 @@ fn a_restarted_member_answers_only_once_its_state_is_loaded() {
         nodes.extend([start(1, true), start(2, true)]);
         for write in 1..=WRITES {
             assert_eq!(nodes[0].write("home".into()).wait(), Ok(write));
+        }
+        for node in &nodes {
+            wait_until(node, "it has applied the writes", |status| status.applied >= WRITES);
         }
         nodes.pop();
         assert_eq!(first_answer(&start(2, false)), WRITES);
