@@ -8,12 +8,13 @@
 //! **Bounded.** At `capacity` sessions the one whose last commit is longest ago makes room. That is decided
 //! by op order alone, so replicas evict alike. What a client sees: a session that was evicted is unknown,
 //! and a request of an unknown session other than its first is refused ([`Lookup::Unknown`]) because nobody
-//! can tell any more whether it was executed. The one case that is left: a copy of request 1, held back by the
-//! network or sent again by a client that got no answer, arrives after its session was evicted. That takes
-//! `capacity` other sessions that commit meanwhile, at most within the client's timeout.
+//! can tell any more whether it was executed. A retry of request 1 is refused as long as the leader remembers the ID of
+//! the evicted session: for at least 7 times `capacity` further evictions, unless it has loaded a later snapshot.
 
+mod evicted;
 mod kept;
 
+use evicted::Evicted;
 use kept::Kept;
 use std::collections::HashMap;
 
@@ -48,6 +49,7 @@ struct Session {
 pub struct ClientTable {
     slots: HashMap<u64, u32, ahash::RandomState>,
     sessions: Vec<Session>,
+    evicted: Evicted,
     capacity: usize,
     oldest: u32,
     newest: u32,
@@ -62,6 +64,7 @@ impl ClientTable {
         Self {
             slots: HashMap::default(),
             sessions: Vec::new(),
+            evicted: Evicted::default(),
             capacity,
             oldest: NIL,
             newest: NIL,
@@ -78,6 +81,11 @@ impl ClientTable {
             std::cmp::Ordering::Equal => Lookup::Cached(session.result.as_slice()),
             std::cmp::Ordering::Less => Lookup::Stale,
         }
+    }
+
+    /// Whether this replica remembers evicting the session.
+    pub(super) fn was_evicted(&self, client: u64) -> bool {
+        self.evicted.contains(client)
     }
 
     /// Records that `request` commits now, with the result that `execute` appends to an empty buffer, and
@@ -127,6 +135,7 @@ impl ClientTable {
             self.unlink(slot);
             let evicted = std::mem::replace(&mut self.sessions[slot as usize].client, client);
             self.slots.remove(&evicted);
+            self.evicted.insert(evicted, self.capacity);
             slot
         };
         self.slots.insert(client, slot);

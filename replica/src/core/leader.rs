@@ -277,7 +277,7 @@ impl<M: StateMachine> Replica<M> {
             InFlightLookup::Stale => self.answer_stale(from, request),
             InFlightLookup::Absent => match self.service.lookup(client, number) {
                 Lookup::New => return true,
-                Lookup::Unknown if number == 1 => return true,
+                Lookup::Unknown if number == 1 && !self.service.was_evicted(client) => return true,
                 // What was inherited may hold the session's first request; it is not applied yet.
                 Lookup::Unknown if self.applied < leader.start.length => {
                     self.counters.requests_try_again += 1;

@@ -219,6 +219,11 @@ impl<M: StateMachine> Service<M> {
         self.clients.lookup(client, request)
     }
 
+    /// Whether this replica remembers evicting the session from the client table.
+    pub(super) fn was_evicted(&self, client: u64) -> bool {
+        self.clients.was_evicted(client)
+    }
+
     /// Fingerprint of all that was applied and of what is stored.
     pub fn digest(&self) -> Digest {
         Digest { history: self.history.value(), contents: self.machine.stats().digest }

@@ -5,6 +5,7 @@ mod capacity;
 mod clocks;
 mod compare;
 mod donor;
+mod eviction;
 mod follower;
 mod formation;
 mod founding;
