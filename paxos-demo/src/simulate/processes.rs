@@ -313,7 +313,8 @@ pub(super) fn start(shared: &Shared, node: usize) {
             endpoint.keep_log(Path::new("kept"))?;
         }
         let now = endpoint.now_ns();
-        let replica = Replica::start(now, replica, memory).expect("a sound configuration and memory");
+        let mut replica = Replica::start(now, replica, memory).expect("a sound configuration and memory");
+        replica.seed_address_validation(now);
         let storage = SimStorage { shared: shared.clone(), node };
         let mut driver = Driver::new(endpoint, replica, Box::new(storage), log_slots)?;
         driver.encode_with(Box::new(SimEncoder::new(shared.clone())));

@@ -13,10 +13,12 @@ mod assemblies;
 mod kept;
 mod partial;
 mod results;
+mod validation;
 
 pub use assemblies::{Added, Assemblies};
 pub use partial::Partial;
 pub use results::Results;
+pub(crate) use validation::{Allowance, Validator};
 
 pub use crate::wire::message::{WINDOW_PARTS, checksum};
 

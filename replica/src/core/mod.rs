@@ -188,6 +188,7 @@ pub struct Replica<M> {
     handover: Option<Handover>,
     capacity: Capacity,
     absence: Absence,
+    validator: large::Validator,
     stages: Stages,
     reach: Reach,
     clocks: Clocks,

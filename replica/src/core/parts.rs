@@ -3,10 +3,10 @@
 //! client that finds them gone begins again.
 
 use super::{Replica, Role};
-use crate::core::large::Added;
+use crate::core::large::{Added, Allowance};
 use crate::machine::StateMachine;
 use crate::wire::message::READ;
-use crate::wire::message::{ClientRequest, Have, PART_HEADER_BYTES, Part, ReplyStatus, window};
+use crate::wire::message::{ClientRequest, Have, PART_HEADER_BYTES, Part, ReplyStatus, WINDOW_PARTS, window};
 use std::net::SocketAddr;
 
 impl<M: StateMachine> Replica<M> {
@@ -54,6 +54,12 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
+    /// Replaces the random secret of address validation, so that a simulation is deterministic.
+    #[cfg(any(test, feature = "simulation"))]
+    pub fn seed_address_validation(&mut self, seed: u64) {
+        self.validator = super::large::Validator::with_secret(seed);
+    }
+
     /// A client has so much of a result and asks for more.
     pub fn on_have(&mut self, now: u64, from: SocketAddr, have: Have) {
         self.advance(now);
@@ -65,7 +71,14 @@ impl<M: StateMachine> Replica<M> {
             // Gone, or not for that address: the client reads again.
             return self.answer(from, request, ReplyStatus::TryAgain);
         };
-        for part in window(client, number, 0, &result, have as usize, payload_bytes) {
+        let (count, payload_bytes) =
+            match leader.results.allowance(self.now, client, have as usize, &mut self.validator) {
+                Allowance::Nothing => return,
+                Allowance::Fragment(bytes) => (1, payload_bytes.min(PART_HEADER_BYTES + bytes)),
+                Allowance::Window => (WINDOW_PARTS, payload_bytes),
+            };
+        for mut part in window(client, number, 0, &result, have as usize, payload_bytes).take(count) {
+            part.asks |= count == 1;
             let bytes_max = PART_HEADER_BYTES + part.bytes.len();
             self.outbox.message(from, bytes_max, |out| part.encode(out));
         }

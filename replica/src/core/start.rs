@@ -105,6 +105,7 @@ impl<M: StateMachine> Replica<M> {
             handover: None,
             capacity: Capacity::new(config.everybody()),
             absence: Absence::new(now, config.everybody()),
+            validator: Default::default(),
             stages: Default::default(),
             tell_progress_at: 0,
             reach: Reach::new(config.everybody(), config.payload_bytes_max),

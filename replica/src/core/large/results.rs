@@ -1,6 +1,7 @@
 //! Results of reads on their way from the leader in parts.
 
 use super::kept::{Kept, Limits, Size};
+use super::validation::{Allowance, Challenge, Validator};
 use bytes::Bytes;
 use std::net::SocketAddr;
 
@@ -11,6 +12,7 @@ const LIMITS: Limits = Limits { entries: 1024, bytes: 64 << 20, idle_ns: 5_000_0
 struct Pulled {
     reader: SocketAddr,
     bytes: Bytes,
+    challenge: Challenge,
 }
 
 impl Size for Pulled {
@@ -20,8 +22,7 @@ impl Size for Pulled {
 }
 
 /// Results that do not fit a datagram, one a session. Whoever asks in vain reads again, so nothing depends on
-/// them. They go only where the read came from: a small question under a forged address does not bring somebody
-/// else a window of them.
+/// them. They go only to the address that sent the read.
 #[derive(Debug)]
 pub struct Results(Kept<Pulled>);
 
@@ -34,13 +35,25 @@ impl Default for Results {
 impl Results {
     /// Keeps a result in place of what the session asked for before.
     pub fn keep(&mut self, now: u64, reader: SocketAddr, client: u64, request: u64, bytes: Bytes) {
-        self.0.insert(now, client, request, Pulled { reader, bytes });
+        self.0.insert(now, client, request, Pulled { reader, bytes, challenge: Challenge::default() });
     }
 
     /// A result that is still there, and `from` is who asked for it.
     pub fn get(&mut self, now: u64, from: SocketAddr, client: u64, request: u64) -> Option<Bytes> {
         let kept = self.0.get(now, client, request).filter(|kept| kept.reader == from)?;
         Some(kept.bytes.clone())
+    }
+
+    /// How much of the session's result its reader may be sent, starting at `offset`.
+    pub(crate) fn allowance(
+        &mut self,
+        now: u64,
+        client: u64,
+        offset: usize,
+        validator: &mut Validator,
+    ) -> Allowance {
+        let allow = |kept: &mut Pulled| validator.allow(now, kept.reader, &mut kept.challenge, offset);
+        self.0.grow(client, 0, allow).unwrap_or(Allowance::Nothing)
     }
 
     /// Forgets what nobody asked for lately.

@@ -1,6 +1,7 @@
 //! Single replicas, driven by hand: each test is a short story of inputs and the outputs they must cause.
 
 mod absence;
+mod amplification;
 mod capacity;
 mod clocks;
 mod compare;

@@ -1,0 +1,90 @@
+//! How much of a large result the leader sends to an address before and after validating it.
+
+use super::*;
+use crate::wire::message::{Have, WINDOW_PARTS};
+use electrode::abi::HEADER_BYTES;
+
+const LENGTH: u32 = 9000;
+const HAVE_BYTES: usize = HEADER_BYTES + 24;
+
+fn leader_with_large_value() -> Replica {
+    let mut replica = leading(3);
+    replica.seed_address_validation(1);
+    large::upload(&mut replica, 1, 1, &set(&"v".repeat(LENGTH as usize)));
+    replica.on_quorum(0, replica.log().last_op());
+    drain(&mut replica);
+    replica
+}
+
+fn read(replica: &mut Replica, now: u64, port: u16) {
+    replica.on_request(
+        now,
+        address(port),
+        ClientRequest { client: 7, request: READ | 1, attempt: 1, command: &get() },
+    );
+    drain(replica);
+    replica.on_quorum(now, replica.log().last_op());
+    assert_eq!(replies(&drain(replica))[0].1, ReplyStatus::Large);
+}
+
+#[derive(Debug, Default)]
+struct Response {
+    datagrams: usize,
+    bytes: usize,
+    end: u32,
+}
+
+fn pull(replica: &mut Replica, port: u16, have: u32) -> Response {
+    replica.on_have(0, address(port), Have { client: 7, request: READ | 1, have });
+    let mut response = Response::default();
+    for action in drain(replica) {
+        let Action::Reply { bytes, .. } = action else { panic!("{action:?}") };
+        let Ok(Packet::Part(part)) = Packet::parse(&bytes) else { panic!("{bytes:?}") };
+        response.datagrams += 1;
+        response.bytes += HEADER_BYTES + bytes.len();
+        response.end = part.offset + part.bytes.len() as u32;
+    }
+    response
+}
+
+/// Reads as a client does, sending each request twice, and counts the round trips before the first full window.
+fn validation_rounds(replica: &mut Replica, now: u64, port: u16) -> Option<usize> {
+    read(replica, now, port);
+    let mut have = 0;
+    (0..10).position(|_| {
+        let response = pull(replica, port, have);
+        assert_eq!(pull(replica, port, have).end, response.end);
+        have = response.end;
+        response.datagrams == WINDOW_PARTS
+    })
+}
+
+#[test]
+fn a_sender_that_ignores_the_responses_gets_at_most_three_times_its_bytes() {
+    let mut replica = leader_with_large_value();
+    let patterns: [Vec<u32>; 4] = [
+        vec![0; 20],
+        (0..1000).collect(),
+        (LENGTH - 3..LENGTH + 9).chain([u32::MAX, 0]).collect(),
+        [LENGTH, LENGTH + 1, 0].repeat(9),
+    ];
+    for offsets in patterns {
+        read(&mut replica, 0, 7);
+        for have in offsets {
+            let response = pull(&mut replica, 7, have);
+            assert!(response.bytes <= 3 * HAVE_BYTES, "offset {have}: {response:?}");
+        }
+    }
+    read(&mut replica, 0, 7);
+    assert_eq!(pull(&mut replica, 7, 0).datagrams, 1, "the address is still not validated");
+}
+
+#[test]
+fn validation_holds_for_one_address_and_expires() {
+    let mut replica = leader_with_large_value();
+    assert_eq!(validation_rounds(&mut replica, 0, 7), Some(4));
+    assert_eq!(validation_rounds(&mut replica, 59_000 * MS, 7), Some(0));
+    assert_eq!(validation_rounds(&mut replica, 59_000 * MS, 8), Some(4));
+    assert_eq!(validation_rounds(&mut replica, 61_000 * MS, 7), Some(4));
+    assert_eq!(validation_rounds(&mut replica, 61_000 * MS, 0), Some(0), "a client in this process");
+}
