@@ -51,6 +51,12 @@ impl World {
         self.wish = Some(Wish { member, votes, until: now + PATIENCE_NS });
     }
 
+    /// Requests the removal of a voter until the leader completes or refuses it. Unlike [`Self::wish`], this leaves it to the
+    /// leader to judge whether the change is safe.
+    pub(super) fn request_removal(&mut self, node: usize) {
+        self.wish = Some(Wish { member: ReplicaId(node as u8), votes: false, until: u64::MAX });
+    }
+
     /// Whether it may be open who votes. Then nobody loses more than he gets back: each of two answers may count.
     pub(super) fn is_changing(&self) -> bool {
         self.wish.is_some() || self.checker.is_electing()

@@ -11,6 +11,7 @@
 use std::net::SocketAddr;
 
 use super::electorate::{CHANGEABLE, leader_of};
+use super::plant::Plant;
 use super::votes::first_changeable;
 use super::{Departure, Intent, NEVER, Replica, Role};
 use crate::machine::StateMachine;
@@ -43,6 +44,10 @@ impl<M: StateMachine> Replica<M> {
             self.release_held();
             return true;
         };
+        if !self.planted(Plant::V2) {
+            // Once the probe commits, only members that acknowledged it qualify as the successor.
+            self.probe_if_idle();
+        }
         self.begin_handover(false);
         self.leave_if_drained(view);
         false

@@ -63,8 +63,7 @@ pub(super) struct Leader {
     /// When a member was last given what it misses, or will have saved it: a quorum may depend on that, however long it takes.
     pub(super) helped_at: u64,
     pub(super) contact: Contact,
-    /// Who is to vote, and since when the others are asked whether they are there.
-    pub(super) roll_call: Option<(ReplicaSet, u64)>,
+    pub(super) probes: super::probe::Probes,
     /// Last op that has its quorum; what of it is committed depends on the own log, too (L4).
     pub(super) quorum: OpNumber,
     pub(super) resender: Resender,
@@ -101,7 +100,7 @@ impl Leader {
             stuck_since: NEVER,
             helped_at: 0,
             contact: Contact::new(now, config),
-            roll_call: None,
+            probes: Default::default(),
             quorum: OpNumber(0),
             resender: Resender::new(config, last_op),
             notice_at: NEVER,

@@ -82,6 +82,7 @@ mod pace;
 mod parts;
 mod past;
 mod places;
+mod probe;
 mod progress;
 mod reach;
 mod reads;

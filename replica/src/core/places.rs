@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 use electrode::abi::MEMBERS_MAX;
 use electrode::types::{OpNumber, ReplicaId, View};
 
+use super::probe::{Probed, Purpose};
 use super::{Action, NEVER, Obstacle, Replica, VoteChange, Waits};
 use crate::machine::StateMachine;
 use crate::wire::peer::PeerMessage;
@@ -54,13 +55,14 @@ impl<M: StateMachine> Replica<M> {
             return VoteChange::Done;
         }
         let runs = from.is_some_and(|from| from != to) && self.answers_now(member);
-        if runs && !self.can_do_without(member) {
-            return VoteChange::Refused(Obstacle::Needed(member));
+        if runs && let Err(status) = self.check_spare(member) {
+            return status;
         }
         if let Some(waits) = self.waits_for_releases() {
             return VoteChange::UnderWay(waits);
         }
         if only_tries {
+            self.close_probe(Purpose::Move(member));
             return VoteChange::Possible;
         }
         let waits =
@@ -73,10 +75,19 @@ impl<M: StateMachine> Replica<M> {
         VoteChange::UnderWay(waits.unwrap_or(Waits::Commit))
     }
 
-    fn can_do_without(&self, member: ReplicaId) -> bool {
-        let electorate = self.electorate();
-        let others = electorate.voters().without(member).iter();
-        others.filter(|other| self.answers_now(*other)).count() >= electorate.quorum()
+    /// Succeeds once a quorum without `member` has acknowledged a probe.
+    fn check_spare(&mut self, member: ReplicaId) -> Result<(), VoteChange> {
+        let (others, quorum) = (self.electorate().voters().without(member), self.electorate().quorum());
+        let refused = VoteChange::Refused(Obstacle::Needed(member));
+        if others.iter().filter(|other| self.answers_now(*other)).count() < quorum {
+            return Err(refused);
+        }
+        let Probed { confirmed, timed_out } = self.poll_probe(Purpose::Move(member));
+        if others.intersection(confirmed).len() < quorum {
+            return Err(if timed_out { refused } else { VoteChange::UnderWay(Waits::RollCall) });
+        }
+        self.extend_probe(Purpose::Move(member));
+        Ok(())
     }
 
     /// Takes over what was applied.

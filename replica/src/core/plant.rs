@@ -87,12 +87,14 @@ plants! {
     S3, "D7", "in a story only: a damaged end of the log passes for a torn one";
     S4, "C10", "in a story only: the time for a view runs out while it is saved";
     S5, "D10", "in a story only: a replica with an uncertain log tail votes before all voters have reported";
+    V1, "M3", "in a story only: a membership change counts voters that respond but acknowledge nothing";
+    V2, "M3", "in a story only: a leadership transfer picks its target by old acknowledgements";
 }
 
 impl Plant {
     /// Whether it takes faults that last longer than those of a seed, or that no seed draws.
     pub fn needs_story(self) -> bool {
-        matches!(self, Self::S1 | Self::S2 | Self::S3 | Self::S4 | Self::S5)
+        matches!(self, Self::S1 | Self::S2 | Self::S3 | Self::S4 | Self::S5 | Self::V1 | Self::V2)
     }
 
     /// Whether it is in the model of the kernel's side or in how that outlives its process, and not in what ships:
@@ -162,7 +164,7 @@ mod tests {
             let one = Plants::from(*plant);
             assert_eq!(Plant::ALL.iter().filter(|p| one.has(**p)).collect::<Vec<_>>(), [plant]);
         }
-        assert_eq!(Plant::ALL.len(), 50);
+        assert_eq!(Plant::ALL.len(), 52);
         assert!("A10".parse::<Plant>().is_err());
     }
 }

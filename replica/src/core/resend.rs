@@ -29,6 +29,8 @@ struct Progress {
     known: bool,
     /// Highest op acknowledged in this view.
     acked: OpNumber,
+    /// Acknowledgements up to this op may be those of an earlier incarnation.
+    stale_upto: OpNumber,
     /// `acked` grew since `due` was set.
     progressed: bool,
     /// When the missing batches are sent again.
@@ -53,6 +55,7 @@ impl Progress {
         Self {
             known: false,
             acked: OpNumber(0),
+            stale_upto: OpNumber(0),
             progressed: false,
             due: NEVER,
             interval_ns,
@@ -110,6 +113,9 @@ impl Resender {
     pub(super) fn introduce(&mut self, now: u64, peer: ReplicaId, last_op: OpNumber) {
         let due = now + self.interval_ns;
         let peer = &mut self.peers[peer.index()];
+        if peer.known {
+            peer.stale_upto = last_op;
+        }
         peer.known = true;
         if last_op > peer.acked {
             peer.due = peer.due.min(due);
@@ -143,6 +149,12 @@ impl Resender {
     /// Highest op that a member acknowledged in this view.
     pub(super) fn acked_by(&self, peer: ReplicaId) -> OpNumber {
         self.peers.get(peer.index()).map_or(OpNumber(0), |peer| peer.acked)
+    }
+
+    /// Like [`Self::acked_by`], but 0 until the member's current incarnation is known to have acknowledged an op.
+    pub(super) fn confirmed_by(&self, peer: ReplicaId) -> OpNumber {
+        let peer = self.peers.get(peer.index()).filter(|peer| peer.acked > peer.stale_upto);
+        peer.map_or(OpNumber(0), |peer| peer.acked)
     }
 
     /// Whether a member has acknowledged this op in this view, and with it all before.

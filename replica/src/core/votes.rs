@@ -8,6 +8,7 @@
 //! Whoever asks does so again and again until it is done: each time the next step is made, or what it waits for is said.
 
 use super::electorate::{CHANGEABLE, Electorate};
+use super::probe::{Probed, Purpose};
 use super::{Replica, Role};
 use crate::machine::StateMachine;
 use crate::wire::batch::{self, BatchEntry};
@@ -55,7 +56,7 @@ pub enum Waits {
     #[error("a new leader looks who is there")]
     Others,
     /// Who was heard a moment ago may be gone.
-    #[error("the others are asked whether they are there")]
+    #[error("waiting for the members to acknowledge a new op")]
     RollCall,
     /// The leader itself gives its vote back.
     #[error("replica {0} leads, and gives that away first")]
@@ -86,7 +87,8 @@ pub enum Obstacle {
     },
     /// Too few that are there would be left.
     #[error(
-        "only {there} of {size} replicas that vote, now or then, are there, and {quorum} are needed: bring one back first"
+        "only {there} of {size} replicas that vote, now or then, are there, and {quorum} are needed: bring one back first. \
+         A replica that is recovering, lagging or unable to write its log does not count"
     )]
     Quorum {
         /// Those that can be heard and have what the others have.
@@ -155,11 +157,19 @@ impl<M: StateMachine> Replica<M> {
                 VoteChange::Refused(obstacle)
             };
         }
+        // The first change starts a view that rules out a rollback, so a change that will be refused must not get that far.
+        let starts_view = !only_tries && self.view < CHANGEABLE && self.handover.is_none();
+        if starts_view
+            && self.commit > OpNumber(0)
+            && let Err(status) = self.check_progress(member, voters, false)
+        {
+            return status;
+        }
         if !only_tries && let Some(waits) = self.waits_for(member, votes, is_committed) {
             return VoteChange::UnderWay(waits);
         }
-        if !self.call_roll(voters) {
-            return VoteChange::UnderWay(Waits::RollCall);
+        if let Err(status) = self.check_progress(member, voters, votes && !only_tries) {
+            return status;
         }
         if only_tries {
             return VoteChange::Possible;
@@ -172,26 +182,33 @@ impl<M: StateMachine> Replica<M> {
         VoteChange::UnderWay(Waits::Commit)
     }
 
-    /// M3: whether quorums of those that vote, and of `voters`, were heard since this was asked first. Each answer counts once.
-    fn call_roll(&mut self, voters: ReplicaSet) -> bool {
-        let (now, sets) = (self.now, [voters, self.electorate().voters()]);
-        let Role::Leader(leader) = &mut self.role else { return false };
-        let lately = now.saturating_sub(self.config.step_down_ns);
-        let since = leader
-            .roll_call
-            .take()
-            .filter(|(of, at)| *of == voters && *at >= lately)
-            .map_or(now, |(_, at)| at);
-        let silent: ReplicaSet =
-            self.config.others().iter().filter(|other| leader.contact.heard_at(*other) <= since).collect();
-        let has_quorum =
-            |set: ReplicaSet| set.difference(silent).len() >= Electorate::new(OpNumber(0), set).quorum();
-        if sets.into_iter().all(has_quorum) {
-            return true;
+    /// M3: succeeds once quorums of the current voters and of `voters` have acknowledged a probe. A learner that is to become a voter
+    /// never causes a refusal, because it may still be catching up. With `awaits_member` it is waited for.
+    fn check_progress(
+        &mut self,
+        member: ReplicaId,
+        voters: ReplicaSet,
+        awaits_member: bool,
+    ) -> Result<(), VoteChange> {
+        let Probed { confirmed, timed_out } = self.poll_probe(Purpose::Vote(member));
+        let counted = if voters.contains(member) { confirmed.with(member) } else { confirmed };
+        match self.missing_quorum(voters, counted) {
+            Some(obstacle) if timed_out => Err(VoteChange::Refused(obstacle)),
+            None if !awaits_member || confirmed.contains(member) => {
+                self.close_probe(Purpose::Vote(member));
+                Ok(())
+            }
+            _ => Err(VoteChange::UnderWay(Waits::RollCall)),
         }
-        leader.roll_call = Some((voters, since));
-        silent.iter().for_each(|other| self.say_hello(other));
-        false
+    }
+
+    /// The error if `healthy` lacks a quorum of `voters` or of the current voters.
+    fn missing_quorum(&self, voters: ReplicaSet, healthy: ReplicaSet) -> Option<Obstacle> {
+        [voters, self.electorate().voters()].into_iter().find_map(|voters| {
+            let (there, size) = (voters.intersection(healthy).len(), voters.len());
+            let quorum = Electorate::new(OpNumber(0), voters).quorum();
+            (there < quorum).then_some(Obstacle::Quorum { there, size, quorum })
+        })
     }
 
     fn obstacle(&self, member: ReplicaId, voters: ReplicaSet) -> Option<Obstacle> {
@@ -209,11 +226,7 @@ impl<M: StateMachine> Replica<M> {
         // Those that vote now have to agree, too. Who is to get a vote may be behind: that is waited for.
         let has_all =
             |other: &ReplicaId| self.answers_now(*other) && (*other == member || self.lacks(*other) == 0);
-        [voters, self.electorate().voters()].into_iter().find_map(|voters| {
-            let (there, size) = (voters.iter().filter(has_all).count(), voters.len());
-            let quorum = Electorate::new(OpNumber(0), voters).quorum();
-            (there < quorum).then_some(Obstacle::Quorum { there, size, quorum })
-        })
+        self.missing_quorum(voters, voters.with(member).iter().filter(has_all).collect())
     }
 
     /// M5: all that are there know of changes.

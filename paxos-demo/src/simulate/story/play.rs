@@ -189,6 +189,11 @@ impl Teller {
             Command::Tear(node) => world.dead(*node)?.disk.tear(),
             Command::Slow { node, ms } => world.nodes[*node].slower_ns = ms * MS,
             Command::FoundAnew(nodes) => return world.found_anew(nodes),
+            Command::Remove(node) => world.request_removal(*node),
+            Command::Stop(node) => {
+                world.nodes[*node].leaves_by = Some(world.now + TIMES.leader_timeout_ns);
+                world.goes_on(*node);
+            }
             Command::Expect(expect) => return world.expect(expect),
             Command::Tick(_) => {}
         }
@@ -304,6 +309,10 @@ impl World {
             Expect::Answered { name, answered } => {
                 let found = self.stage.as_ref().is_some_and(|stage| stage.is_answered(name));
                 (found == *answered, if found { "it was answered" } else { "it is open" }.to_owned())
+            }
+            Expect::Voter { node, votes } => {
+                let found = !self.status(*node)?.observes;
+                (found == *votes, if found { "it is a voter" } else { "it is a learner" }.to_owned())
             }
             Expect::CommittedOnce { name } => {
                 let client = self.stage.as_ref().map_or(0, |stage| stage.client(name));

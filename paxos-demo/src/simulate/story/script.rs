@@ -119,6 +119,10 @@ pub(super) enum Command {
     },
     /// By the replicas with these numbers; the others keep their directories.
     FoundAnew(Vec<usize>),
+    /// An operator asks to remove this voter.
+    Remove(usize),
+    /// A planned stop: a leader transfers leadership first.
+    Stop(usize),
     Tick(u64),
     Expect(Expect),
 }
@@ -130,6 +134,7 @@ pub(super) enum Expect {
     Holds { node: usize, name: String, holds: bool },
     Answered { name: String, answered: bool },
     CommittedOnce { name: String },
+    Voter { node: usize, votes: bool },
 }
 
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
@@ -256,6 +261,8 @@ impl Words<'_> {
             ["found", "anew", ref nodes @ ..] => {
                 Command::FoundAnew(nodes.iter().map(|node| self.node(node)).collect::<Result<_, _>>()?)
             }
+            ["remove", node] => Command::Remove(self.node(node)?),
+            ["stop", node] => Command::Stop(self.node(node)?),
             ["tick", ms] => Command::Tick(number(ms).ok_or("`tick` takes milliseconds")?),
             ["expect", ref what @ ..] => Command::Expect(self.expect(what)?),
             _ => return Err(format!("unknown line `{}`", words.join(" "))),
@@ -275,6 +282,9 @@ impl Words<'_> {
             [node, "view", view] => {
                 let view = number(view).ok_or_else(|| format!("`{view}` is no view"))?;
                 Ok(Expect::View { node: self.node(node)?, view })
+            }
+            [node, kind @ ("voter" | "learner")] => {
+                Ok(Expect::Voter { node: self.node(node)?, votes: kind == "voter" })
             }
             [node, "holds", name] => holds(node, name, true),
             [node, "lacks", name] => holds(node, name, false),

@@ -63,15 +63,23 @@ fn changeable_leader() -> Replica {
     replica
 }
 
-/// What a change comes to once all have answered the roll call.
+/// Sends what is queued, and commits it with the acknowledgements of `peers`.
+fn acknowledge(replica: &mut Replica, peers: &[u8]) {
+    drain(replica);
+    let last = replica.log().last_op();
+    peers.iter().for_each(|peer| replica.on_acked(id(*peer), last));
+    replica.on_quorum(0, last);
+    drain(replica);
+}
+
+/// What a change comes to once all have acknowledged the probe.
 fn with_all(replica: &mut Replica, member: u8, votes: bool, only_tries: bool) -> VoteChange {
     let now = replica.now;
     assert_eq!(
         replica.change_vote(now, id(member), votes, only_tries),
         VoteChange::UnderWay(Waits::RollCall)
     );
-    drain(replica);
-    (1..=NEWCOMER).for_each(|peer| replica.on_member_heard(now + 1, id(peer), life(peer)));
+    acknowledge(replica, &[1, 2, NEWCOMER]);
     replica.change_vote(now + 1, id(member), votes, only_tries)
 }
 
@@ -90,12 +98,12 @@ fn a_member_gets_a_vote_by_the_log_and_counts_from_there_on() {
     assert_eq!(replica.electorate(), founders());
     assert_eq!(with_all(&mut replica, NEWCOMER, true, false), VoteChange::UnderWay(Waits::Commit));
     assert_eq!(ordered(&drain(&mut replica)), Some(voters(&[0, 1, 2, 3])));
-    assert_eq!(replica.electorate_at(op(1)).quorum(), 2);
-    assert_eq!((replica.electorate_at(op(2)).quorum(), replica.electorate().since), (3, op(2)));
+    assert_eq!(replica.electorate_at(op(3)).quorum(), 2);
+    assert_eq!((replica.electorate_at(op(4)).quorum(), replica.electorate().since), (3, op(4)));
     // One at a time.
     assert_eq!(replica.change_vote(0, id(2), false, false), VoteChange::UnderWay(Waits::Other));
     assert_eq!(ordered(&drain(&mut replica)), None);
-    replica.on_quorum(0, op(2));
+    replica.on_quorum(0, op(4));
     assert_eq!(replica.change_vote(0, id(NEWCOMER), true, false), VoteChange::Done);
     assert_eq!(with_all(&mut replica, 2, false, false), VoteChange::UnderWay(Waits::Commit));
     assert_eq!(ordered(&drain(&mut replica)), Some(voters(&[0, 1, 3])));
@@ -118,7 +126,7 @@ fn who_lacks_ops_gets_its_vote_once_it_has_them() {
     assert_eq!(replica.change_vote(0, id(NEWCOMER), true, false), lacks);
     let has_an_op = drain(&mut replica).iter().any(|action| matches!(action, Action::Prepare { .. }));
     assert!(has_an_op, "in an idle group it would have nothing to acknowledge");
-    replica.on_acked(id(NEWCOMER), replica.commit());
+    acknowledge(&mut replica, &[1, 2, NEWCOMER]);
     assert_eq!(with_all(&mut replica, NEWCOMER, true, false), VoteChange::UnderWay(Waits::Commit));
 }
 
@@ -163,9 +171,7 @@ fn who_was_heard_a_moment_ago_does_not_count() {
             (VoteChange::UnderWay(Waits::RollCall), Obstacle::Quorum { there: 1, size: 2, quorum: 2 });
         assert_eq!(asked, [waits.clone(), waits, VoteChange::Refused(obstacle)]);
         let actions = drain(&mut replica);
-        assert!(
-            matches!(sent(&actions, 2)[..], [PeerMessage::Hello { .. }, ..]) && ordered(&actions).is_none()
-        );
+        assert!(prepares(&actions).len() == 1 && ordered(&actions).is_none());
     }
 }
 
@@ -189,6 +195,7 @@ fn one_that_is_gone_need_not_know_who_replaces_it() {
     let later = replica.config().step_down_ns + 1;
     let asked = [later, later + 1].map(|now| {
         [1, NEWCOMER].into_iter().for_each(|peer| replica.on_member_heard(now, id(peer), life(peer)));
+        acknowledge(&mut replica, &[1, NEWCOMER]);
         replica.change_vote(now, id(NEWCOMER), true, true)
     });
     assert_eq!(asked, [VoteChange::UnderWay(Waits::RollCall), VoteChange::Possible]);
@@ -275,15 +282,15 @@ fn voters_come_and_go_with_the_log() {
     let mut replica = changeable_leader();
     with_all(&mut replica, NEWCOMER, true, false);
     drain(&mut replica);
-    replica.log.truncate_suffix(op(1));
+    replica.log.truncate_suffix(op(2));
     assert_eq!(replica.electorate(), founders());
     assert_eq!(with_all(&mut replica, 2, false, false), VoteChange::UnderWay(Waits::Commit));
-    replica.on_quorum(0, op(2));
+    replica.on_quorum(0, op(4));
     drain(&mut replica);
-    let bytes = replica.service().snapshot(op(2)).encode();
+    let bytes = replica.service().snapshot(op(4)).encode();
     let (restored, _) = crate::core::service::Service::<Store>::restore(&bytes, 8).unwrap();
-    assert_eq!(restored.electorate(), Some(Electorate::new(op(2), voters(&[0, 1]))));
-    replica.log.truncate_prefix(op(2));
+    assert_eq!(restored.electorate(), Some(Electorate::new(op(4), voters(&[0, 1]))));
+    replica.log.truncate_prefix(op(4));
     assert_eq!(replica.electorate().voters(), voters(&[0, 1]));
 }
 
@@ -323,6 +330,11 @@ fn a_newcomer_is_looked_for_once_its_op_is_committed() {
 #[test]
 fn nobody_is_moved_away_from_under_its_feet() {
     let mut replica = changeable_leader();
+    for member in [0, 1] {
+        let status = replica.change_place(0, id(member), Some(address(1)), address(9), false);
+        assert_eq!(status, VoteChange::UnderWay(Waits::RollCall));
+    }
+    acknowledge(&mut replica, &[1, 2]);
     let mut moves = |now, member| replica.change_place(now, id(member), Some(address(1)), address(9), false);
     assert_eq!(
         [0, 1].map(|member| moves(0, member)),
@@ -370,4 +382,55 @@ fn who_missed_a_place_hears_of_it_from_any_member() {
     );
     assert_eq!(from(&mut missed, 0, 1, PeerMessage::Place(place)), [Action::FollowPlaces]);
     assert_eq!(from(&mut missed, 0, 1, PeerMessage::Places { sum: 7 }), []);
+}
+
+/// Polls a change until its probe times out. Every member responds, but only `peers` acknowledge ops.
+fn with_only(
+    replica: &mut Replica,
+    peers: &[u8],
+    change: impl Fn(&mut Replica, u64) -> VoteChange,
+) -> VoteChange {
+    assert_eq!(change(replica, 0), VoteChange::UnderWay(Waits::RollCall));
+    acknowledge(replica, peers);
+    let timeout = replica.config().step_down_ns;
+    (1..=NEWCOMER).for_each(|peer| replica.on_member_heard(timeout, id(peer), life(peer)));
+    change(replica, timeout)
+}
+
+#[test]
+fn a_member_that_responds_but_acknowledges_nothing_does_not_count() {
+    let refused = VoteChange::Refused(Obstacle::Quorum { there: 1, size: 2, quorum: 2 });
+    for dry_run in [true, false] {
+        let remove = |replica: &mut Replica, now| replica.change_vote(now, id(1), false, dry_run);
+        assert_eq!(with_only(&mut changeable_leader(), &[1], remove), refused);
+
+        let mut first = leader();
+        ask(&mut first, 0, 7, 1, &set("v"));
+        acknowledge(&mut first, &[1, 2]);
+        assert_eq!(with_only(&mut first, &[1], remove), refused);
+        assert!(first.is_leading() && first.view() == View(0), "a rollback is still possible");
+    }
+    let relocate =
+        |replica: &mut Replica, now| replica.change_place(now, id(1), Some(address(1)), address(9), false);
+    assert_eq!(
+        with_only(&mut changeable_leader(), &[1], relocate),
+        VoteChange::Refused(Obstacle::Needed(id(1)))
+    );
+    let promote = |replica: &mut Replica, now| replica.change_vote(now, id(NEWCOMER), true, false);
+    assert_eq!(with_only(&mut changeable_leader(), &[1, 2], promote), VoteChange::UnderWay(Waits::RollCall));
+}
+
+#[test]
+fn a_restart_voids_the_acknowledgement_of_a_probe() {
+    let mut replica = changeable_leader();
+    replica.change_vote(0, id(1), false, false);
+    acknowledge(&mut replica, &[1, 2]);
+    returns(&mut replica, 0, 2, life(2) + 1);
+    replica.on_peer_message(0, id(2), life(2) + 1, PeerMessage::Voters { who: founders(), members: 4 });
+    // The endpoint goes on reporting the maximum of the previous incarnation.
+    acknowledge(&mut replica, &[2]);
+    assert_eq!(replica.change_vote(0, id(1), false, false), VoteChange::UnderWay(Waits::RollCall));
+    ask(&mut replica, 0, 7, 1, &set("v"));
+    acknowledge(&mut replica, &[2]);
+    assert_eq!(replica.change_vote(0, id(1), false, false), VoteChange::UnderWay(Waits::Commit));
 }
