@@ -79,7 +79,7 @@ impl Remote {
         socket.set_nonblocking(true)?;
         Ok(Self {
             group,
-            session: Session::new(target),
+            session: Session::new(target).with_discovery(),
             local: None,
             socket: UdpSocket::from_std(socket)?,
             near: None,
@@ -99,7 +99,8 @@ impl Remote {
     /// Whether reads are answered by a member from what it has, however old.
     pub fn read_from(&mut self, member: Option<usize>) {
         if member != self.local.as_ref().map(|(member, _)| *member) {
-            self.local = member.map(|member| (member, Session::new(member).with_local_reads()));
+            self.local =
+                member.map(|member| (member, Session::new(member).with_local_reads().with_discovery()));
         }
     }
 

@@ -80,7 +80,7 @@ impl Clients {
 
     fn session(&mut self, target: usize) -> Session {
         self.next_id += 1;
-        Session::with_id(self.next_id, target)
+        Session::with_id(self.next_id, target).with_discovery()
     }
 
     pub(super) fn len(&self) -> usize {
@@ -139,7 +139,11 @@ impl World {
             return;
         }
         let Clients { group, all, .. } = &mut self.clients;
+        let was_due = now >= all[index].session.resend_at();
         let step = all[index].session.on_time(group, now);
+        if was_due && matches!(step, Step::Wait(_)) {
+            self.plan_client(index);
+        }
         self.client_step(index, step, None);
     }
 

@@ -1,5 +1,8 @@
 //! Members come, get votes and give them back, under all the other faults.
 
+#[cfg(test)]
+mod replacements;
+
 use std::net::SocketAddr;
 
 use electrode::types::{ReplicaId, ReplicaSet};

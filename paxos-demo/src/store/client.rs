@@ -66,7 +66,7 @@ impl Client {
 
     /// A client on a socket that reaches the group and is used by nobody else.
     pub fn over(socket: UdpSocket, group: Group) -> Self {
-        Self { socket, group, session: Session::new(0), buffer: Box::new([0; 2048]) }
+        Self { socket, group, session: Session::new(0).with_discovery(), buffer: Box::new([0; 2048]) }
     }
 
     /// The group that it asks.

@@ -18,6 +18,7 @@ mod addresses;
 mod answers;
 mod copies;
 mod cutting;
+mod discovery;
 mod error;
 mod group;
 mod transfer;
@@ -27,6 +28,7 @@ use std::marker::PhantomData;
 use std::time::{Duration, Instant};
 
 use self::copies::Copies;
+use self::discovery::Discovery;
 use self::transfer::{Pull, Upload};
 use super::Ticket;
 use crate::machine::Verb;
@@ -114,6 +116,9 @@ pub struct Session<C = ()> {
     /// Somebody who leads, or did, does not know the session.
     is_forgotten: bool,
     reason: &'static str,
+    /// Leader discovery is enabled.
+    discovers: bool,
+    discovery: Option<Discovery>,
 }
 
 impl<C: Commands> Session<C> {
@@ -164,6 +169,8 @@ impl<C> Session<C> {
             short_for: 0,
             is_forgotten: false,
             reason: "no answer",
+            discovers: false,
+            discovery: None,
         }
     }
 
@@ -198,7 +205,7 @@ impl<C> Session<C> {
 
     /// Index of the member to send to.
     pub fn target(&self) -> usize {
-        self.target
+        self.query().map_or(self.target, |(member, _)| *member)
     }
 
     /// Turns to another member, which somebody else found to lead.
@@ -208,6 +215,9 @@ impl<C> Session<C> {
 
     /// What is to be sent: one datagram, or a window of parts.
     pub fn packets(&self) -> impl Iterator<Item = &[u8]> {
+        if let Some((_, query)) = self.query() {
+            return query.chunks(query.len());
+        }
         match &self.pull {
             Some(pull) => pull.packet.chunks(pull.packet.len().max(1)),
             None => self.packet.chunks(self.stride),
@@ -216,7 +226,7 @@ impl<C> Session<C> {
 
     /// Bytes of all that is to be sent.
     pub fn bytes(&self) -> usize {
-        self.pull.as_ref().map_or(self.packet.len(), |pull| pull.packet.len())
+        self.packets().map(<[u8]>::len).sum()
     }
 
     /// The result of the request that `packet` completed; taken from here if it came in parts.
@@ -252,7 +262,7 @@ impl<C> Session<C> {
 
     /// When [`Session::on_time`] has something to do.
     pub fn resend_at(&self) -> Instant {
-        self.resend_at
+        self.discovery.as_ref().map_or(self.resend_at, |discovery| discovery.due.min(self.resend_at))
     }
 
     /// When the request under way is given up.
@@ -306,11 +316,15 @@ impl<C> Session<C> {
             self.send_in_parts(Upload::new(command, payload_bytes));
         }
         self.write_packets(group, now);
+        self.restart_discovery(group, now);
     }
 
     /// Writes what is sent next, and counts it if it is a whole copy of the request.
     fn write_packets(&mut self, group: &Group, now: Instant) {
         (self.heard, self.asked) = (false, self.target);
+        if let Some(discovery) = &mut self.discovery {
+            discovery.on_request_sent(now);
+        }
         let attempt = self.copies.next_attempt();
         let whole = match &self.upload {
             None => {
@@ -333,7 +347,7 @@ impl<C> Session<C> {
     /// Time passed.
     pub fn on_time(&mut self, group: &Group, now: Instant) -> Step {
         if !self.busy || now < self.resend_at {
-            return Step::Wait(self.resend_at);
+            return self.discover(group, now);
         }
         let waited = now.saturating_duration_since(self.started);
         if waited >= group.timeout() {
@@ -347,7 +361,7 @@ impl<C> Session<C> {
             };
             // A client without time for a second copy would ask a dead replica for ever, or one that is no member
             // any more.
-            self.target = (self.target + 1) % group.members().len();
+            self.target = self.next_target(group);
             if self.is_read() {
                 self.end();
             } else {
@@ -370,14 +384,14 @@ impl<C> Session<C> {
         if now + group.linger() > deadline && !self.copies.is_open() && !self.is_read() {
             // Too late for another copy to be settled by then.
             self.resend_at = deadline;
-            return Step::Wait(self.resend_at);
+            return Step::Wait(self.resend_at());
         }
         // Silence: the believed leader may be gone. Every other copy goes elsewhere, and whoever gets it
         // says who leads; a member that is merely slow is not left at once. One that answers, but only to turn the
         // request down, may be a busy leader, or a replica that waits for a leader for ever.
         let silent = self.copies.is_open() || !self.heard;
         if self.tries.is_multiple_of(if silent { 2 } else { 4 }) {
-            self.turn_to((self.target + 1) % group.members().len());
+            self.turn_to(self.next_target(group));
         }
         // The last part is short, and may be the only one that gets through.
         let lacks_parts = self.upload.as_ref().is_some_and(|upload| upload.lacks_parts);
@@ -432,6 +446,10 @@ impl<C> Session<C> {
 
     fn send(&mut self, group: &Group, now: Instant) -> Step {
         self.tries += 1;
+        if self.discovery.is_none() {
+            // A download was abandoned, or the client has learned of more members.
+            self.restart_discovery(group, now);
+        }
         if self.near != Some(self.target) {
             self.cut(group.payload_bytes(self.short_for > 0));
         }
@@ -448,7 +466,7 @@ impl<C> Session<C> {
     fn end(&mut self) {
         self.busy = false;
         self.target = self.left.take().unwrap_or(self.target);
-        (self.upload, self.pull) = (None, None);
+        (self.upload, self.pull, self.discovery) = (None, None, None);
     }
 
     /// Ends the session and starts another, when the fate of a request is open.

@@ -64,6 +64,9 @@ impl<M: StateMachine> Replica<M> {
     pub fn on_have(&mut self, now: u64, from: SocketAddr, have: Have) {
         self.advance(now);
         let Have { client, request: number, have } = have;
+        if number == Have::LEADER_QUERY {
+            return self.on_leader_query(from, client, have as usize);
+        }
         let request = ClientRequest { client, request: number, attempt: 0, command: &[] };
         let payload_bytes = self.reach.of_all();
         let Role::Leader(leader) = &mut self.role else { return self.turn_down(from, request) };

@@ -11,8 +11,12 @@ use electrode::types::{OpNumber, ReplicaId, View};
 use super::probe::{Probed, Purpose};
 use super::{Action, NEVER, Obstacle, Replica, VoteChange, Waits};
 use crate::machine::StateMachine;
+use crate::wire::message::{ClientReply, Have, ReplyStatus};
 use crate::wire::peer::PeerMessage;
 use crate::wire::place::{Place, Places};
+
+/// Member addresses in the response to a leader query. They keep it within three times the size of the query.
+const ADDRESSES_PER_QUERY: usize = 3;
 
 #[derive(Debug, Default)]
 pub(super) struct Placing {
@@ -88,6 +92,27 @@ impl<M: StateMachine> Replica<M> {
         }
         self.extend_probe(Purpose::Move(member));
         Ok(())
+    }
+
+    /// Tells a client who leads. The client knows the first `known` members, and learns the addresses of the next ones.
+    pub(super) fn on_leader_query(&mut self, from: SocketAddr, client: u64, known: usize) {
+        if !self.is_led() {
+            return;
+        }
+        let (status, leader, view) = (ReplyStatus::NotLeader, self.leader(), self.view);
+        let wanted =
+            self.places().iter().filter(|place| place.member == leader || place.member.index() >= known);
+        let result: Vec<u8> = wanted.take(ADDRESSES_PER_QUERY).flat_map(Place::bytes).collect();
+        let reply = ClientReply {
+            status,
+            leader,
+            view,
+            client,
+            request: Have::LEADER_QUERY,
+            attempt: 0,
+            result: &result,
+        };
+        self.outbox.message(from, reply.encoded_bytes(), |out| reply.encode(out));
     }
 
     /// Takes over what was applied.

@@ -5,7 +5,7 @@ use std::time::Instant;
 use super::transfer::Pull;
 use super::{Group, RequestError, Session, Step};
 use crate::core::large::RESULT_BYTES_MAX;
-use crate::wire::message::{ClientReply, Packet, ReplyStatus};
+use crate::wire::message::{ClientReply, Have, Packet, ReplyStatus};
 
 impl<C> Session<C> {
     /// Something arrived, possibly for somebody else or for an older request.
@@ -13,25 +13,25 @@ impl<C> Session<C> {
         match packet {
             Packet::Reply(reply) => self.on_reply(group, reply, now),
             Packet::Have(have) if self.is_about(have.client, have.request) => {
-                let Some(upload) = &mut self.upload else { return Step::Wait(self.resend_at) };
+                let Some(upload) = &mut self.upload else { return Step::Wait(self.resend_at()) };
                 self.heard = true;
                 if !upload.advance(have.have as usize) {
-                    return Step::Wait(self.resend_at);
+                    return Step::Wait(self.resend_at());
                 }
                 self.progress(group, now);
                 self.write_packets(group, now);
                 Step::Send
             }
             Packet::Part(part) if self.is_about(part.client, part.request) => {
-                let Some(pull) = &mut self.pull else { return Step::Wait(self.resend_at) };
+                let Some(pull) = &mut self.pull else { return Step::Wait(self.resend_at()) };
                 if !pull.add(part) {
-                    return Step::Wait(self.resend_at);
+                    return Step::Wait(self.resend_at());
                 }
                 if pull.is_done() {
                     if !pull.is_consistent() {
                         // Parts of two results: the timer reads again.
                         self.pull = None;
-                        return Step::Wait(self.resend_at);
+                        return Step::Wait(self.resend_at());
                     }
                     self.pulled = std::mem::take(&mut pull.result);
                     self.end();
@@ -41,7 +41,7 @@ impl<C> Session<C> {
                 self.progress(group, now);
                 Step::Send
             }
-            _ => Step::Wait(self.resend_at),
+            _ => Step::Wait(self.resend_at()),
         }
     }
 
@@ -52,14 +52,18 @@ impl<C> Session<C> {
     /// A transfer goes on: the timers begin anew.
     fn progress(&mut self, group: &Group, now: Instant) {
         (self.tries, self.redirects) = (1, 0);
+        self.restart_discovery(group, now);
         self.pause = group.retry();
         self.resend_at = (now + self.pause).min(self.deadline(group)).max(now);
     }
 
     /// A reply arrived, possibly to somebody else or to an older request.
     pub fn on_reply(&mut self, group: &Group, reply: &ClientReply<'_>, now: Instant) -> Step {
+        if (reply.client, reply.request) == (self.id, Have::LEADER_QUERY) {
+            return self.on_hint(group, reply, now);
+        }
         if !self.is_about(reply.client, reply.request) {
-            return Step::Wait(self.resend_at);
+            return Step::Wait(self.resend_at());
         }
         if reply.status != ReplyStatus::Large {
             // Whatever it says, it is not that the result is on its way.
@@ -83,7 +87,7 @@ impl<C> Session<C> {
                     self.progress(group, now);
                     return Step::Send;
                 }
-                Step::Wait(self.resend_at)
+                Step::Wait(self.resend_at())
             }
             ReplyStatus::NotLeader => {
                 self.turn_down(reply.attempt, "no replica leads");
@@ -105,7 +109,7 @@ impl<C> Session<C> {
                         return self.send(group, now);
                     }
                 }
-                Step::Wait(self.resend_at)
+                Step::Wait(self.resend_at())
             }
             ReplyStatus::TryAgain => {
                 self.turn_down(
@@ -116,7 +120,7 @@ impl<C> Session<C> {
                         _ => "no replica leads, or it has too much to do",
                     },
                 );
-                Step::Wait(self.resend_at)
+                Step::Wait(self.resend_at())
             }
             ReplyStatus::BadRequest => {
                 let full = reply.is_full();
@@ -124,7 +128,7 @@ impl<C> Session<C> {
                 self.turn_down(reply.attempt, reason);
                 if !self.is_read() && self.copies.is_open() {
                     // Another member may have been able to.
-                    return Step::Wait(self.resend_at);
+                    return Step::Wait(self.resend_at());
                 }
                 self.end();
                 Step::Failed(if full { RequestError::Full } else { RequestError::Refused })
@@ -136,14 +140,14 @@ impl<C> Session<C> {
             ReplyStatus::SessionUnknown => {
                 self.turn_down(reply.attempt, "it does not know the session");
                 if self.is_read() {
-                    return Step::Wait(self.resend_at);
+                    return Step::Wait(self.resend_at());
                 }
                 self.is_forgotten = true;
                 if self.copies.sent() == 1 && !self.copies.is_open() && !self.is_kept {
                     return self.begin_again(group, now);
                 }
                 // A leader that was overthrown and has not heard of it may know less than the next one.
-                Step::Wait(self.resend_at)
+                Step::Wait(self.resend_at())
             }
         }
     }

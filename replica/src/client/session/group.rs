@@ -1,7 +1,7 @@
 //! What a client knows of the group, and the datagrams that it speaks.
 
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Duration;
 
 use electrode::abi::{HEADER_BYTES, Header};
@@ -11,6 +11,7 @@ use electrode::wire::{self, Origin};
 use zerocopy::{FromBytes, IntoBytes};
 
 use super::addresses::Addresses;
+use super::discovery::Sweeps;
 use crate::core::large;
 use crate::node::config::ClusterConfig;
 use crate::node::key_file::{KeyFile, KeyFileError};
@@ -37,6 +38,7 @@ pub struct Group {
     reads_at: Option<usize>,
     /// What all clones ask with.
     key: Arc<RwLock<Option<Key>>>,
+    sweeps: Arc<Mutex<Sweeps>>,
 }
 
 /// A command that no replica can take.
@@ -72,6 +74,7 @@ impl Group {
             voters: config.voters(),
             reads_at: None,
             key: Arc::default(),
+            sweeps: Arc::default(),
         }
     }
 
@@ -110,6 +113,10 @@ impl Group {
     #[must_use]
     pub fn reading_at(self, member: Option<usize>) -> Self {
         Self { reads_at: member, ..self }
+    }
+
+    pub(super) fn sweeps(&self) -> MutexGuard<'_, Sweeps> {
+        self.sweeps.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn reads_at(&self) -> Option<usize> {

@@ -5,6 +5,7 @@ mod amplification;
 mod capacity;
 mod clocks;
 mod compare;
+mod discovery;
 mod donor;
 mod eviction;
 mod follower;

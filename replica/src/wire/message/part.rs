@@ -132,6 +132,15 @@ pub struct Have {
 }
 
 impl Have {
+    /// The request number of a leader query. No request has it.
+    pub(crate) const LEADER_QUERY: u64 = 0;
+
+    /// Asks a member who leads, for a client that knows the addresses of `members` members. Earlier releases take this for a
+    /// request for an unknown result, and their refusal also names the leader.
+    pub(crate) fn leader_query(client: u64, members: usize) -> Self {
+        Self { client, request: Self::LEADER_QUERY, have: members as u32 }
+    }
+
     pub(super) fn parse(datagram: &[u8]) -> Result<Self, MessageError> {
         let what = "have";
         let (header, rest) = split::<HaveHeader>(what, datagram)?;

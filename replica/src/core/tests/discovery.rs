@@ -1,0 +1,85 @@
+//! Client sessions that look for the leader of a group in which most members are gone.
+
+use std::time::{Duration, Instant};
+
+use super::*;
+use crate::client::session::{Group, Session, Step};
+use electrode::abi::{HEADER_BYTES, MEMBERS_MAX};
+
+const LEADER: usize = 25;
+
+#[derive(Debug, Default)]
+struct Search {
+    took: Duration,
+    queries: usize,
+    /// Copies of the requests that went to members that are gone.
+    lost_copies: usize,
+}
+
+/// Runs sessions that know `listed` members until each has sent its write to the leader. Only follower 1 responds.
+fn search(listed: usize, sessions: u64, first_target: usize) -> Search {
+    let mut follower = following_with(ReplicaConfig { payload_bytes_max: 1300, ..config(1, 3) });
+    for member in 3..MEMBERS_MAX as u8 {
+        let place =
+            follower.places().next(id(member), op(member.into()), None, address(u16::from(member) + 1));
+        from(&mut follower, 0, 0, PeerMessage::Place(place));
+    }
+    follower.view = View(CHANGEABLE.0 + LEADER as u64);
+    let mut config = crate::node::config::ClusterConfig::new(1, (1..=listed as u16).map(address).collect());
+    config.observers = listed - 3;
+    let (group, start, mut search) = (Group::new(&config), Instant::now(), Search::default());
+    let mut waiting: Vec<Session> =
+        (1..=sessions).map(|client| Session::with_id(client, first_target).with_discovery()).collect();
+    while !waiting.is_empty() {
+        let now = start + search.took;
+        waiting.retain_mut(|session| {
+            let mut step = if session.is_busy() {
+                session.on_time(&group, now)
+            } else {
+                session.begin_as(&group, crate::Verb::Write, &set("v"), now);
+                Step::Send
+            };
+            while step == Step::Send {
+                let datagram = session.packets().next().unwrap().to_vec();
+                let packet = group.parse(&datagram).unwrap();
+                let is_query = matches!(packet, Packet::Have(_));
+                search.queries += usize::from(is_query);
+                match (packet, session.target()) {
+                    (Packet::Request(_), LEADER) => return false,
+                    (Packet::Request(request), 1) => follower.on_request(0, address(99), request),
+                    (Packet::Have(query), 1) => follower.on_have(0, address(99), query),
+                    _ => search.lost_copies += usize::from(!is_query),
+                }
+                step = match &drain(&mut follower)[..] {
+                    [Action::Reply { bytes, .. }] => {
+                        assert!(!is_query || HEADER_BYTES + bytes.len() <= 3 * datagram.len());
+                        session.on_packet(&group, &Packet::parse(bytes).unwrap(), now)
+                    }
+                    _ => session.on_time(&group, now),
+                };
+            }
+            assert!(matches!(step, Step::Wait(_)), "{step:?}");
+            true
+        });
+        search.took += Duration::from_millis(1);
+    }
+    search
+}
+
+#[test]
+fn a_new_client_finds_the_leader_before_its_first_retry() {
+    let search = search(MEMBERS_MAX, 1, 2);
+    assert!(search.took < Duration::from_millis(10) && search.lost_copies == 1, "{search:?}");
+}
+
+#[test]
+fn sessions_share_one_sweep() {
+    let search = search(MEMBERS_MAX, 200, 2);
+    assert!(search.queries <= MEMBERS_MAX && search.lost_copies == 200, "{search:?}");
+}
+
+#[test]
+fn a_client_learns_more_addresses_than_a_redirect_holds() {
+    let search = search(3, 1, 1);
+    assert!(search.took < Duration::from_millis(400), "{search:?}");
+}
