@@ -34,7 +34,7 @@ use electrode_replica::node::vitals::Monitor;
 /// How long a replica may take for one turn of its loop. A slow disk can hold it up for a while.
 const TURN: Duration = Duration::from_secs(5);
 /// How long is looked whether it can be stopped.
-const LOOK: Duration = Duration::from_millis(200);
+const LOOK: Duration = Duration::from_millis(500);
 /// Connections at a time; others wait.
 const CONNECTIONS_MAX: usize = 256;
 /// Who has not asked by then makes room.

@@ -1,13 +1,19 @@
 //! When a group can do without one of its replicas for a while.
 
+mod progress;
+
+use std::collections::BTreeMap;
 use std::io;
 use std::time::{Duration, Instant};
 
 use electrode::types::OpNumber;
 
+use self::progress::ProgressCheck;
 use crate::store::client::Client;
+use crate::store::session::random_id;
 use electrode_replica::core::status::{RoleName, Status};
 use electrode_replica::node::process::{Leaving, NodeStatus};
+use electrode_replica::wire::progress::ProgressReport;
 
 /// How long each replica has for its answer.
 pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -19,6 +25,9 @@ const PAUSE: Duration = Duration::from_millis(50);
 pub(crate) struct Lookout {
     /// Replicas answer one after the other: what one had committed at an earlier look, all must hold now.
     committed: Option<OpNumber>,
+    progress: ProgressCheck,
+    /// Voters that had not acknowledged the probe in the last round.
+    stalled: Vec<usize>,
 }
 
 /// What replicas said of themselves, and why this is not the moment, if it is not.
@@ -27,15 +36,36 @@ pub(crate) type Look = (Vec<Option<NodeStatus>>, Option<String>);
 impl Lookout {
     /// Whether `leaving` may be stopped now, or any one of them. It takes two looks at least.
     pub(super) fn look(&mut self, client: &mut Client, leaving: Option<usize>) -> io::Result<Look> {
-        let statuses = client.statuses(ANSWER_TIMEOUT)?;
+        let (query, mut reports) = (self.progress.query(), BTreeMap::new());
+        let statuses = client.statuses_with(ANSWER_TIMEOUT, query.mark(random_id()), |status, json| {
+            reports.insert(status.replica.id, ProgressReport::parse(json));
+        })?;
+        let stalled = match leader(&statuses).and_then(|leader| Some((leader, reports.remove(&leader.id)??)))
+        {
+            Some((leader, report)) => self.progress.stalled(query, leader.view, leader.last_op, &report),
+            // No replica leads, or the leader runs a release that reports no progress.
+            None => Some(Vec::new()),
+        };
         // Nobody needs who has no vote.
         let voters = voters(&statuses, client.group().voters());
         let obstacle = match leaving {
             Some(leaving) if !voters.contains(&leaving) => None,
-            _ => obstacle(&statuses, &voters, self.committed, leaving),
+            _ => obstacle(&statuses, &voters, self.committed, stalled.as_deref(), leaving),
         };
+        self.stalled = stalled.unwrap_or_default();
+        let is_joining =
+            |id: &usize| statuses.get(*id).and_then(Option::as_ref).is_some_and(|status| !serves(status));
+        if voters.iter().filter(|id| Some(**id) != leaving).any(is_joining) {
+            // It gets the current target by state transfer, which it does not acknowledge.
+            self.progress.reset();
+        }
         self.committed = statuses.iter().flatten().map(|status| status.replica.commit).max();
         Ok((statuses, obstacle))
+    }
+
+    /// Voters that made no progress, as of the last round.
+    pub(super) fn stalled(&self) -> &[usize] {
+        &self.stalled
     }
 
     /// Looks until the moment has come, or for so long, and twice at least; the last look.
@@ -72,22 +102,30 @@ pub(crate) fn voters(statuses: &[Option<NodeStatus>], founders: usize) -> Vec<us
     voters.map_or((0..founders).collect(), |voters| voters.iter().map(|id| id.index()).collect())
 }
 
+fn serves(status: &NodeStatus) -> bool {
+    matches!(status.replica.role, RoleName::Leader | RoleName::Follower) && !status.node.cut_off
+}
+
 /// Whether those that stay are enough to commit.
-pub(super) fn can_go_on(statuses: &[Option<NodeStatus>], voters: &[usize], leaving: usize) -> bool {
-    let serves = |status: &NodeStatus| {
-        matches!(status.replica.role, RoleName::Leader | RoleName::Follower) && !status.node.cut_off
-    };
-    let stay = voters.iter().filter(|id| **id != leaving);
+pub(super) fn can_go_on(
+    statuses: &[Option<NodeStatus>],
+    voters: &[usize],
+    stalled: &[usize],
+    leaving: usize,
+) -> bool {
+    let stay = voters.iter().filter(|id| **id != leaving && !stalled.contains(id));
     stay.filter(|id| statuses.get(**id).and_then(Option::as_ref).is_some_and(serves)).count()
         > voters.len() / 2
 }
 
 /// Those that stay must be enough to go on, and to give back what a replica without a log on disk forgets. One that is on
-/// its way back is waited for; one that is silent may never return.
+/// its way back is waited for; one that is silent may never return. A `stalled` voter counts like a silent one;
+/// `None` means that progress is not known yet.
 fn obstacle(
     statuses: &[Option<NodeStatus>],
     voters: &[usize],
     committed: Option<OpNumber>,
+    stalled: Option<&[usize]>,
     leaving: Option<usize>,
 ) -> Option<String> {
     let answers = || voters.iter().filter_map(|id| Some(&statuses.get(*id)?.as_ref()?.replica));
@@ -127,7 +165,15 @@ fn obstacle(
         let silent = voters.iter().find(|id| statuses.get(**id).is_none_or(Option::is_none));
         return Some(silent.map_or("there is no other".into(), |id| format!("replica {id} does not answer")));
     }
-    committed.is_none().then(|| "it was looked at only once".into())
+    let is_stalled = |replica: &&Status| stalled.is_some_and(|stalled| stalled.contains(&replica.id.index()));
+    if let Some(Status { id, .. }) = stay().find(is_stalled)
+        && left < needed + stay().filter(is_stalled).count()
+    {
+        return Some(format!(
+            "replica {id} does not acknowledge new ops (check its disk and its link to the leader)"
+        ));
+    }
+    (committed.is_none() || stalled.is_none()).then(|| "it was looked at only once".into())
 }
 
 #[cfg(test)]
@@ -144,11 +190,11 @@ mod tests {
         committed: Option<OpNumber>,
         leaving: Option<usize>,
     ) -> Option<String> {
-        super::obstacle(statuses, &everybody(statuses), committed, leaving)
+        super::obstacle(statuses, &everybody(statuses), committed, Some(&[]), leaving)
     }
 
     fn can_go_on(statuses: &[Option<NodeStatus>], leaving: usize) -> bool {
-        super::can_go_on(statuses, &everybody(statuses), leaving)
+        super::can_go_on(statuses, &everybody(statuses), &[], leaving)
     }
 
     fn group(roles: &[RoleName]) -> Vec<Option<NodeStatus>> {
@@ -223,6 +269,22 @@ mod tests {
         assert!(!can_go_on(&group(&[Follower, Leader]), 0), "but it cannot go on");
         assert_eq!(whys(&group(&[Leader])), ["there is no other"; 2]);
     }
+
+    #[test]
+    fn a_stalled_voter_counts_like_a_silent_one() {
+        use RoleName::{Follower, Leader};
+        let five = group(&[Follower, Leader, Follower, Follower, Follower]);
+        let why = |stalled, leaving| {
+            super::obstacle(&five, &everybody(&five), Some(OpNumber(90)), stalled, leaving)
+        };
+        for leaving in [None, Some(0)] {
+            assert!(why(None, leaving).is_some(), "progress is not known yet");
+            assert_eq!(why(Some(&[3]), leaving), None);
+            assert!(why(Some(&[3, 4]), leaving).unwrap().starts_with("replica 3 does not acknowledge"));
+        }
+        assert_eq!(why(Some(&[3, 4]), Some(4)), None);
+    }
+
     #[test]
     fn who_votes_is_what_the_latest_leader_says() {
         use RoleName::{Follower, Leader};
@@ -232,12 +294,12 @@ mod tests {
         (leader.view, leader.voters) = (View(5), Some(vec![ReplicaId(1), ReplicaId(3)]));
         assert_eq!(voters(&four, 3), [1, 3]);
         four[3] = None;
-        let why = super::obstacle(&four, &[1, 3], Some(OpNumber(90)), Some(1));
+        let why = super::obstacle(&four, &[1, 3], Some(OpNumber(90)), Some(&[]), Some(1));
         assert_eq!(why.as_deref(), Some("replica 3 does not answer"));
-        assert!(!super::can_go_on(&four, &[1, 3], 1));
+        assert!(!super::can_go_on(&four, &[1, 3], &[], 1));
         // Whoever asks may have an older file.
-        let why = super::obstacle(&four[..3], &[1, 3], Some(OpNumber(90)), Some(1));
+        let why = super::obstacle(&four[..3], &[1, 3], Some(OpNumber(90)), Some(&[]), Some(1));
         assert_eq!(why.as_deref(), Some("replica 3 does not answer"));
-        assert!(!super::can_go_on(&four[..3], &[1, 3], 1));
+        assert!(!super::can_go_on(&four[..3], &[1, 3], &[], 1));
     }
 }

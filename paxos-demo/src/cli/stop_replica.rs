@@ -131,17 +131,20 @@ pub(super) fn stop(args: &StopArgs) -> Result<(), CommandError> {
     let process = Proven::find(&config, id, &said.node)?;
 
     let is_spared = !args.force && config.durability == Durability::Memory;
-    if is_spared {
-        let obstacle;
+    // A quorum that responds may still make no progress, which takes more than one round to see.
+    let seems_safe = can_go_on(&statuses, &voters(&statuses, config.voters()), &[], id);
+    let mut obstacle = None;
+    if is_spared || seems_safe && !args.force {
         (statuses, obstacle) =
             lookout.wait(&mut client, Some(id), LOOKS).map_err(system("ask for status"))?;
-        if let Some(obstacle) = obstacle {
-            return Err(StopError::Needed { id, obstacle }.into());
-        }
+    }
+    if is_spared && let Some(obstacle) = obstacle {
+        return Err(StopError::Needed { id, obstacle }.into());
     }
     let voters = voters(&statuses, config.voters());
-    if voters.contains(&id) && !can_go_on(&statuses, &voters, id) {
-        println!("Nobody is served until replica {id} is back: the others are too few.");
+    if voters.contains(&id) && !can_go_on(&statuses, &voters, lookout.stalled(), id) {
+        let reason = obstacle.as_deref().unwrap_or("the others are too few");
+        println!("Nobody is served until replica {id} is back: {reason}.");
         if config.durability == Durability::Memory && args.force {
             println!(
                 "It comes back without its memory: unless enough others have everything, the data ends here."

@@ -153,9 +153,19 @@ impl Client {
 
     /// Asks every replica how it is; `None` for those that do not answer within `timeout`.
     pub fn statuses(&mut self, timeout: Duration) -> io::Result<Vec<Option<NodeStatus>>> {
+        self.statuses_with(timeout, random_id(), |_, _| ())
+    }
+
+    /// Like [`Self::statuses`], with the caller's nonce. `inspect` sees the JSON of each status that is kept.
+    pub(crate) fn statuses_with(
+        &mut self,
+        timeout: Duration,
+        nonce: u64,
+        mut inspect: impl FnMut(&NodeStatus, &[u8]),
+    ) -> io::Result<Vec<Option<NodeStatus>>> {
         let members = self.group.members().to_vec();
         // The nonce tells the replies of this round, and who each is from: addresses can be rewritten on the way.
-        let base = random_id() & !0xff;
+        let base = nonce & !0xff;
         let mut found: Vec<Option<NodeStatus>> = vec![None; members.len()];
         let mut packet = Vec::new();
         let deadline = Instant::now() + timeout;
@@ -194,6 +204,7 @@ impl Client {
                 // Another one may have moved to that address.
                 let is_meant = u64::from(status.replica.id.0) == nonce & 0xff;
                 if is_meant && (slot.is_none() || status.node.has_counters() || status.node.is_short) {
+                    inspect(&status, json);
                     *slot = Some(status);
                 }
             }

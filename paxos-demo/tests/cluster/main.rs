@@ -15,6 +15,7 @@ mod groups;
 mod kernel_reads;
 mod load;
 mod measuring;
+mod member_health;
 mod monitoring;
 mod moves;
 mod networks;

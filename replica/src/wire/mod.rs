@@ -6,4 +6,5 @@ mod fields;
 pub mod message;
 pub mod peer;
 pub mod place;
+pub mod progress;
 pub(crate) mod recovery;

@@ -9,16 +9,32 @@ use super::{Driver, DriverError};
 use crate::machine::StateMachine;
 use crate::node::process::{Node, NodeStatus};
 use crate::node::vitals::Vitals;
+use crate::wire::progress::{ProgressQuery, ProgressReport};
 
 impl<M: StateMachine> Driver<M> {
     pub(super) fn answer_status(&mut self) -> Result<(), DriverError> {
         while let Some(Asked { by, nonce, bytes_max }) = self.inbox.asked.pop_front() {
             let bytes_max = bytes_max.min(self.replica.config().payload_bytes_max);
-            if let Some(reply) = self.status()?.into_reply(nonce, bytes_max) {
+            let report = self.progress_report(nonce);
+            if let Some(mut reply) = self.status()?.into_reply(nonce, bytes_max.saturating_sub(report.len()))
+            {
+                let closing_brace = reply.len() - 1;
+                reply.splice(closing_brace..closing_brace, report.bytes());
                 self.endpoint.send_message(by, &reply)?;
             }
         }
         Ok(())
+    }
+
+    /// What a leader adds to its status if the request asks for the progress of the voters. Otherwise empty.
+    fn progress_report(&mut self, nonce: u64) -> String {
+        if ProgressQuery::of(nonce).is_none() || !self.replica.is_leading() {
+            return String::new();
+        }
+        self.count_acks();
+        let acked =
+            self.replica.electorate().voters().iter().map(|voter| (voter, self.replica.confirmed_op(voter)));
+        ProgressReport::json_member(self.replica.log().last_op(), acked)
     }
 
     fn status(&self) -> Result<NodeStatus, DriverError> {

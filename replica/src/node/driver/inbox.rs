@@ -16,6 +16,7 @@ use crate::machine::StateMachine;
 use crate::wire::codec;
 use crate::wire::message::Packet;
 use crate::wire::peer::PeerMessage;
+use crate::wire::progress::ProgressQuery;
 use crate::wire::recovery::{self, Datagram};
 
 /// Status requests answered between two polls; more are dropped, for anybody can ask.
@@ -146,6 +147,9 @@ impl Inbox {
                     _ => {}
                 },
                 Ok(Packet::StatusRequest { nonce, bytes }) if self.asked.len() < STATUS_MAX => {
+                    if ProgressQuery::of(nonce) == Some(ProgressQuery::Probe) {
+                        replica.probe_if_idle();
+                    }
                     self.asked.push_back(Asked { by: from, nonce, bytes_max: bytes });
                 }
                 Ok(Packet::ChangeVote(wish)) if self.wishes.len() < STATUS_MAX => {

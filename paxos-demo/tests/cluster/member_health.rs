@@ -1,0 +1,161 @@
+//! Groups on loopback with members that are listed but of no use: removed and switched off, or with a frozen disk.
+
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::process::{Child, Command, Output, Stdio};
+
+use crate::common::{KillOnDrop, Redis, free_ports, privileged, program, stderr, stdout, wait_for};
+use electrode_replica::RawClient;
+use paxos_demo::config::{ClusterConfig, Durability};
+
+const MEMBERS: usize = 8;
+
+struct Site {
+    running: [Option<KillOnDrop>; MEMBERS],
+    dir: tempfile::TempDir,
+    first_port: u16,
+}
+
+impl Site {
+    fn new(durability: Durability) -> Self {
+        let (dir, first_port) = (tempfile::tempdir().unwrap(), free_ports(3 * MEMBERS as u16));
+        let site = Self { running: Default::default(), dir, first_port };
+        let mut config = ClusterConfig::new(1, (0..3).map(|id| site.address(id)).collect());
+        config.durability = durability;
+        if durability == Durability::Disk {
+            // A view change would block the replica with the frozen disk.
+            config.timeouts.leader_timeout_ms = 1500;
+        }
+        config.save(&site.dir.path().join("cluster.toml")).unwrap();
+        site
+    }
+
+    fn address(&self, id: usize) -> SocketAddr {
+        ([127, 0, 0, 1], self.first_port + id as u16).into()
+    }
+
+    fn resp(&self, id: usize) -> SocketAddr {
+        self.address(MEMBERS + id)
+    }
+
+    fn metrics(&self, id: usize) -> SocketAddr {
+        self.address(2 * MEMBERS + id)
+    }
+
+    fn command(&self, line: &str) -> Command {
+        let mut command = Command::new(program());
+        command.args(line.split_whitespace()).args(["--config", "cluster.toml"]).current_dir(&self.dir);
+        command
+    }
+
+    fn run(&self, line: &str) -> Output {
+        self.command(line).output().unwrap()
+    }
+
+    fn await_success(&self, line: &str) {
+        wait_for(line, || self.run(line).status.success().then_some(()));
+    }
+
+    fn start(&mut self, id: usize) {
+        let listeners = format!("--resp {} --metrics {}", self.resp(id), self.metrics(id));
+        let line =
+            format!("replica --id {id} --data-dir disk-{id}/data --backend udp --bootstrap {listeners}");
+        self.running[id] = Some(KillOnDrop(self.command(&line).stdout(Stdio::null()).spawn().unwrap()));
+    }
+
+    fn safe_to_stop(&self, id: usize) -> String {
+        let (mut stream, mut response) = (TcpStream::connect(self.metrics(id)).unwrap(), String::new());
+        stream.write_all(b"GET /safe-to-stop HTTP/1.1\r\nHost: here\r\nConnection: close\r\n\r\n").unwrap();
+        stream.read_to_string(&mut response).unwrap();
+        response
+    }
+}
+
+/// A shell that undoes its setup when its input closes, so also when the test is killed.
+struct Undo(Child);
+
+impl Undo {
+    fn after(site: &Site, setup: &str, undo: &str) -> Self {
+        let script = format!("trap '' INT TERM PIPE; {setup} || exit; echo ready; read line; {undo}");
+        let mut shell = Command::new("setsid");
+        shell.args(["sh", "-c", &script]).current_dir(&site.dir).stdin(Stdio::piped()).stdout(Stdio::piped());
+        let (mut guard, mut line) = (Self(shell.spawn().unwrap()), String::new());
+        BufReader::new(guard.0.stdout.take().unwrap()).read_line(&mut line).unwrap();
+        assert_eq!(line, "ready\n", "{setup}");
+        guard
+    }
+}
+
+impl Drop for Undo {
+    fn drop(&mut self) {
+        // `wait` closes the input first.
+        let _ = self.0.wait();
+    }
+}
+
+#[test]
+fn a_voter_with_a_frozen_disk_does_not_count() {
+    if !privileged("a_voter_with_a_frozen_disk_does_not_count") {
+        return;
+    }
+    let mut site = Site::new(Durability::Disk);
+    let mount = "truncate -s 256M image && mkfs.ext4 -q image && mkdir disk-1 && mount -o loop image disk-1";
+    let _mounted = Undo::after(&site, mount, "umount --lazy disk-1");
+    (0..3).for_each(|id| site.start(id));
+    site.await_success("client put key value");
+    site.await_success("client status --wait safe");
+
+    let freeze = || Undo::after(&site, "mountpoint -q disk-1 && fsfreeze -f disk-1", "fsfreeze -u disk-1");
+    let frozen = freeze();
+    for load in ["idle", "after a write"] {
+        wait_for("a response that names replica 1", || {
+            let response = site.safe_to_stop(2);
+            assert!(response.starts_with("HTTP/1.1 503"), "{load}: {response}");
+            response.contains("replica 1").then_some(())
+        });
+        site.await_success("client put key value");
+    }
+    assert!(!site.run("client status --wait safe --timeout-ms 300").status.success());
+    let refused = stderr(&site.run("member remove 2 --timeout-s 20"));
+    assert!(refused.contains("only 1 of 2"), "{refused}");
+    wait_for("permission to stop the stalled replica", || {
+        site.safe_to_stop(1).starts_with("HTTP/1.1 200").then_some(())
+    });
+    drop(frozen);
+    site.await_success("client status --wait safe");
+
+    let _frozen = freeze();
+    let warning = stdout(&site.run("stop --id 2"));
+    assert!(warning.contains("Nobody is served") && warning.contains("replica 1"), "{warning}");
+}
+
+#[test]
+fn clients_find_the_leader_after_five_replacements() {
+    let mut site = Site::new(Durability::Memory);
+    (0..3).for_each(|id| site.start(id));
+    site.await_success("client put key value");
+    for (old, new) in (3..MEMBERS).enumerate() {
+        site.await_success(&format!("member add {new} {} --no-vote", site.address(new)));
+        site.start(new);
+        site.await_success(&format!("member replace {old} {new}"));
+        site.running[old] = None;
+    }
+    let output = site.run("client get key");
+    assert_eq!(stdout(&output), "value", "{}", stderr(&output));
+
+    // After replica 7 come five removed members, so its failure is the worst case.
+    for id in [5, 6] {
+        site.await_success(&format!("member remove {id}"));
+        site.await_success(&format!("member add {id}"));
+    }
+    let client =
+        RawClient::connect(&electrode_replica::Group::load(site.dir.path().join("cluster.toml")).unwrap())
+            .unwrap();
+    let (mut redis, mut write) = (Redis::connect(site.resp(5)), Vec::new());
+    paxos_demo::store::Command::Set { key: b"key", value: b"new" }.encode(&mut write).unwrap();
+    client.write(write.clone()).wait().unwrap();
+    assert_eq!(redis.call(&["INCR", "n"]).trim_end(), ":1");
+    site.running[7] = None;
+    assert_eq!(redis.call(&["INCR", "n"]).trim_end(), ":2");
+    client.write(write).wait().unwrap();
+}

@@ -1,0 +1,63 @@
+//! An extension of the status request, with which a client asks the leader how far each voter has acknowledged the log.
+//!
+//! The request is marked in its nonce, and the report is one more key in the JSON of the reply. Earlier releases reject any other
+//! change to the request; this one they answer with a plain status.
+
+use std::collections::BTreeMap;
+
+use electrode::types::{OpNumber, ReplicaId};
+use serde::Deserialize;
+
+/// What a marked status request asks of the leader. The value is the upper half of the nonce.
+#[derive(Copy, Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+#[repr(u32)]
+pub enum ProgressQuery {
+    /// Add a [`ProgressReport`] to the status.
+    Report = u32::from_be_bytes(*b"ack?"),
+    /// Also order a barrier if the group is idle, so that the last op of the log is a new one.
+    Probe = u32::from_be_bytes(*b"ack!"),
+}
+
+impl ProgressQuery {
+    /// Marks a nonce, keeping its lower half.
+    pub fn mark(self, nonce: u64) -> u64 {
+        ((self as u64) << 32) | (nonce & u64::from(u32::MAX))
+    }
+
+    pub(crate) fn of(nonce: u64) -> Option<Self> {
+        [Self::Report, Self::Probe].into_iter().find(|query| query.mark(nonce) == nonce)
+    }
+}
+
+/// The last op that each voter has acknowledged to the leader in its current incarnation.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[non_exhaustive]
+pub struct ProgressReport {
+    last_op: OpNumber,
+    /// Distance from `last_op`, for the voters that are behind.
+    unacked: BTreeMap<u8, u64>,
+}
+
+impl ProgressReport {
+    /// Reads the JSON of a status reply. Returns `None` if it is from a follower or from an earlier release.
+    pub fn parse(json: &[u8]) -> Option<Self> {
+        serde_json::from_slice(json).ok()
+    }
+
+    /// The voters that have not acknowledged `op`.
+    pub fn behind(&self, op: OpNumber) -> impl Iterator<Item = ReplicaId> {
+        let behind = self.unacked.iter().filter(move |(_, ops)| self.last_op.0.saturating_sub(**ops) < op.0);
+        behind.map(|(voter, _)| ReplicaId(*voter))
+    }
+
+    /// The text to insert before the closing brace of a status whose log ends at `last_op`.
+    pub(crate) fn json_member(
+        last_op: OpNumber,
+        acked: impl Iterator<Item = (ReplicaId, OpNumber)>,
+    ) -> String {
+        let unacked: BTreeMap<_, _> =
+            acked.filter(|(_, op)| *op < last_op).map(|(voter, op)| (voter.0, last_op.0 - op.0)).collect();
+        format!(r#","unacked":{}"#, serde_json::json!(unacked))
+    }
+}
