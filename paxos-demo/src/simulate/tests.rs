@@ -59,16 +59,19 @@ fn no_rule_is_broken() {
 #[test]
 fn a_member_that_knows_nobody_who_is_left_asks_for_a_newer_file() {
     let mut asked = 0;
-    for seed in 0..60 {
+    for seed in 0..300 {
         let mut rng = Rng::with_seed(seed);
         let mut weather = Weather::draw(&mut rng, Some(4), Some(Durability::Process));
         (weather.observers, weather.grows, weather.watches) = (2, true, false);
         (weather.vote_every_ns, weather.gone_every_ns, weather.restore_every_ns) =
-            (60 * MS, 300 * MS, 30 * MS);
+            (20 * MS, 300 * MS, 30 * MS);
+        // A membership change needs voters that make progress.
+        weather.fsync_ns_max = MS;
         let outcome = run_in(weather, rng, seed, &Setting { trace: true, ..Setting::default() });
         assert_eq!(outcome.violation.map(|violation| violation.to_string()), None, "seed {seed}");
         asked += outcome.lines.iter().filter(|line| line.ends_with("gets a new cluster.toml")).count();
-        if asked > 0 && !electrode_testkit::is_full_tier() {
+        if asked > 0 && seed >= by_tier(0, 60) {
+            println!("stopped at seed {seed}");
             break;
         }
     }
