@@ -37,9 +37,16 @@ impl Lookout {
     /// Whether `leaving` may be stopped now, or any one of them. It takes two looks at least.
     pub(super) fn look(&mut self, client: &mut Client, leaving: Option<usize>) -> io::Result<Look> {
         let (query, mut reports) = (self.progress.query(), BTreeMap::new());
-        let statuses = client.statuses_with(ANSWER_TIMEOUT, query.mark(random_id()), |status, json| {
-            reports.insert(status.replica.id, ProgressReport::parse(json));
-        })?;
+        let founders = client.group().voters();
+        // Removed members stay listed, and may never respond again.
+        let sufficient = |statuses: &[Option<NodeStatus>]| {
+            let mut needed = voters(statuses, founders).into_iter().chain(leaving);
+            leader(statuses).is_some() && needed.all(|id| statuses.get(id).is_some_and(Option::is_some))
+        };
+        let statuses =
+            client.statuses_with(ANSWER_TIMEOUT, query.mark(random_id()), sufficient, |status, json| {
+                reports.insert(status.replica.id, ProgressReport::parse(json));
+            })?;
         let stalled = match leader(&statuses).and_then(|leader| Some((leader, reports.remove(&leader.id)??)))
         {
             Some((leader, report)) => self.progress.stalled(query, leader.view, leader.last_op, &report),
@@ -47,7 +54,7 @@ impl Lookout {
             None => Some(Vec::new()),
         };
         // Nobody needs who has no vote.
-        let voters = voters(&statuses, client.group().voters());
+        let voters = voters(&statuses, founders);
         let obstacle = match leaving {
             Some(leaving) if !voters.contains(&leaving) => None,
             _ => obstacle(&statuses, &voters, self.committed, stalled.as_deref(), leaving),

@@ -153,14 +153,16 @@ impl Client {
 
     /// Asks every replica how it is; `None` for those that do not answer within `timeout`.
     pub fn statuses(&mut self, timeout: Duration) -> io::Result<Vec<Option<NodeStatus>>> {
-        self.statuses_with(timeout, random_id(), |_, _| ())
+        self.statuses_with(timeout, random_id(), |_| false, |_, _| ())
     }
 
     /// Like [`Self::statuses`], with the caller's nonce. `inspect` sees the JSON of each status that is kept.
+    /// Once the statuses are `sufficient`, the remaining members get only a short grace period.
     pub(crate) fn statuses_with(
         &mut self,
         timeout: Duration,
         nonce: u64,
+        sufficient: impl Fn(&[Option<NodeStatus>]) -> bool,
         mut inspect: impl FnMut(&NodeStatus, &[u8]),
     ) -> io::Result<Vec<Option<NodeStatus>>> {
         let members = self.group.members().to_vec();
@@ -178,7 +180,7 @@ impl Client {
                 let is_all = |status: &NodeStatus| status.node.has_counters() || status.node.is_short;
                 status.as_ref().is_none_or(|status| !is_all(status) && now < patience)
             };
-            if now >= deadline || !found.iter().any(is_missing) {
+            if now >= deadline || !found.iter().any(is_missing) || now >= patience && sufficient(&found) {
                 break;
             }
             if now >= send_at {

@@ -142,6 +142,7 @@ fn clients_find_the_leader_after_five_replacements() {
     }
     let output = site.run("client get key");
     assert_eq!(stdout(&output), "value", "{}", stderr(&output));
+    site.await_success("client status --wait safe");
 
     // After replica 7 come five removed members, so its failure is the worst case.
     for id in [5, 6] {
