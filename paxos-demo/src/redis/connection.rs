@@ -6,6 +6,7 @@
 
 mod dialogue;
 mod requests;
+mod watch;
 
 use super::catalog::Entry;
 use super::closing::Closing;
@@ -13,7 +14,6 @@ use super::local::{Client, NO_AUTH};
 use super::pipeline::Pipeline;
 use super::transaction::Transaction;
 use super::wire::{self, Excess, Progress, ProtocolError, Reply};
-use crate::store::Watched;
 use bytes::{Buf, BufMut, BytesMut};
 use std::io;
 use std::os::fd::BorrowedFd;
@@ -23,6 +23,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
+use watch::{WatchState, may_be_watch};
 
 /// Input that every connection may hold.
 const INPUT_BYTES: usize = 16 * 1024;
@@ -77,7 +78,7 @@ pub struct Connection<S = TcpStream> {
     excess: Option<Excess>,
     /// Since MULTI.
     transaction: Option<Transaction>,
-    watched: Watched,
+    watched: WatchState,
     /// Since READONLY: old answers are good enough.
     reads_here: bool,
     /// The last command: the next one is often the same.
@@ -131,7 +132,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             deadline: None,
             excess: None,
             transaction: None,
-            watched: Watched::default(),
+            watched: WatchState::default(),
             reads_here: false,
             last: None,
         }
@@ -235,6 +236,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 }
                 Ok(None) => break Taken::All,
                 Err(ProtocolError::TooLong(length, excess)) => {
+                    if self.transaction.is_none() && may_be_watch(&input[taken..]) {
+                        self.watched.record(false);
+                    }
                     taken += length;
                     self.transaction.iter_mut().for_each(Transaction::spoil);
                     let error = ProtocolError::TooLong(length, excess.clone());

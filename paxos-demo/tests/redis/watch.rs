@@ -108,6 +108,7 @@ fn what_is_said_of_watch_is_what_redis_says() {
     let keys: Vec<String> = (0..5000).map(|n| n.to_string()).collect();
     let many: Vec<&str> = std::iter::once("WATCH").chain(keys.iter().map(String::as_str)).collect();
     assert_eq!(client.call(&many), "-ERR a connection watches at most 4096 keys here");
+    assert_eq!(client.call(&["UNWATCH"]), "+OK");
     assert_eq!(client.call(&many[..4097]), "+OK");
     assert_eq!(exec(&mut client), "*1");
 }
@@ -166,4 +167,27 @@ fn of_many_that_check_and_set_none_is_lost() {
         cluster.kill(0).unwrap();
     });
     assert_eq!(Redis::connect(addresses[0]).call(&["GET", "n"]), (CLIENTS * TIMES).to_string());
+}
+
+#[test]
+fn exec_fails_after_a_failed_watch() {
+    let cluster = common::start(common::patient(super::spec()));
+    let [mut client, ..] = clients(&cluster);
+    let long = "k".repeat((1 << 20) + 1);
+    for keys in [vec!["k"; 5000], vec!["k"; 70_000], vec![&long[..]]] {
+        let watch = [&["WATCH"], &keys[..]].concat();
+        assert!(client.call(&watch).starts_with("-ERR"));
+        assert_eq!(exec(&mut client), "-EXECABORT Transaction discarded because WATCH failed.");
+        assert!(client.call(&watch).starts_with("-ERR"));
+        assert_eq!(client.call(&["WATCH", "other"]), "+OK");
+        assert_eq!(exec(&mut client), CHANGED);
+    }
+    assert_eq!(client.call(&["GET", "done"]), "(nil)");
+    assert!(client.call(&["SET", "k", &long]).starts_with("-ERR"));
+    assert_eq!(exec(&mut client), "*1", "only WATCH counts, and only until EXEC");
+    for clear in ["UNWATCH", "MULTI DISCARD", "RESET"] {
+        assert!(client.call(&["WATCH"; 5000]).starts_with("-ERR"));
+        clear.split(' ').for_each(|word| drop(client.call(&[word])));
+        assert_eq!(exec(&mut client), "*1", "{clear}");
+    }
 }

@@ -5,6 +5,7 @@ use std::io;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::Connection;
+use super::watch::WatchState;
 use crate::redis::catalog::{self, Entry, How, Keys, Rest};
 use crate::redis::command::Refusal;
 use crate::redis::databases::{Words, in_database};
@@ -13,7 +14,6 @@ use crate::redis::rehearsal::{self, Step};
 use crate::redis::transaction::{Transaction, WATCHED_MAX};
 use crate::redis::wire::{Reply, short_request};
 use crate::redis::{keys, scripts};
-use crate::store::Watched;
 
 fn not_in_multi(name: &str) -> Refusal {
     Refusal::Said(format!("ERR {} inside MULTI is not allowed", name.to_ascii_uppercase()))
@@ -68,8 +68,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 // On the heap: every request would pay for the room that this takes.
                 let said = Box::pin(self.answer(entry, rest)).await;
                 // Old answers are not good enough for what is watched: it would have changed before.
-                self.pipeline
-                    .read_from((self.reads_here && self.watched.is_empty()).then(|| self.client.replica()));
+                self.pipeline.read_from(
+                    (self.reads_here && self.watched.keys.is_empty()).then(|| self.client.replica()),
+                );
                 if !matches!(entry.how, How::Transaction) && said.is_err() {
                     self.transaction.iter_mut().for_each(Transaction::spoil);
                 }
@@ -86,6 +87,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 Err(refusal)
             }
         };
+        if name == "watch" && !rest.is_empty() && self.transaction.is_none() {
+            self.watched.record(said.is_ok());
+        }
         let reply = said.unwrap_or_else(|refusal| Reply::Error(refusal.text(name, arguments)));
         self.pipeline.answered(&reply, self.client.protocol);
         // A transaction's answer may be long, and others may wait for its room.
@@ -147,14 +151,21 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             ("multi", Some(_)) => return Err(Refusal::Plain("ERR MULTI calls can not be nested")),
             ("watch", None) => self.watch(rest).await?,
             ("watch", Some(_)) => return Err(not_in_multi(name)),
-            ("unwatch", None) => self.watched = Watched::default(),
+            ("unwatch", None) => self.watched = WatchState::default(),
             ("unwatch", Some(transaction)) => return transaction.answered(Reply::OK),
             (_, transaction) => {
                 let none = || Refusal::Said(format!("ERR {} without MULTI", name.to_ascii_uppercase()));
                 let transaction = transaction.take().ok_or_else(none)?;
                 let (before, watched) = (transaction.database, std::mem::take(&mut self.watched));
                 let said = match name {
-                    "exec" => transaction.execute(&mut self.pipeline, self.client.scripts(), &watched).await,
+                    "exec" => match watched.abort() {
+                        Some(aborted) => aborted,
+                        None => {
+                            transaction
+                                .execute(&mut self.pipeline, self.client.scripts(), &watched.keys)
+                                .await
+                        }
+                    },
                     _ => Ok(Reply::OK),
                 };
                 if !matches!(said, Ok(Reply::Array(_))) {
@@ -168,10 +179,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     /// From now on EXEC does nothing if one of these keys changes.
     async fn watch(&mut self, keys: Rest<'_>) -> Result<(), Refusal> {
-        if self.watched.len() + keys.len() > WATCHED_MAX {
+        if self.watched.keys.len() + keys.len() > WATCHED_MAX {
             return Err(Refusal::Said(format!("ERR a connection watches at most {WATCHED_MAX} keys here")));
         }
         let keys = Words::new(self.client.database, Keys::All, keys);
-        rehearsal::watch(&mut self.pipeline, &keys.get(), &mut self.watched).await.map(drop)
+        rehearsal::watch(&mut self.pipeline, &keys.get(), &mut self.watched.keys).await.map(drop)
     }
 }
