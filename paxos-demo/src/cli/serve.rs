@@ -178,6 +178,7 @@ pub fn run_replica(args: &ReplicaArgs) -> Result<(), ServeError> {
     let keys = keys.map(|keys| keys.with_clients(group.clone()));
     let settings = SettingsSource::on_hangup(args.config.clone(), config.clone())
         .map_err(|source| ServeError::Io { what: "signal handler", source })?
+        .with_file_check(args.resp_passwords.clone(), Passwords::check_file)
         .with_log(log::set_level);
     // A socket stays in the namespace in which it was opened: Redis clients are outside.
     let listen = |addr| TcpListener::bind(addr).map_err(|source| ServeError::Listen { addr, source });

@@ -7,6 +7,7 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use zeroize::Zeroizing;
 
@@ -17,7 +18,11 @@ const OTHERS: u32 = 0o077;
 
 /// Where the passwords of a listener are.
 #[derive(Clone, Debug, Default)]
-pub struct Passwords(Option<PathBuf>);
+pub struct Passwords {
+    path: Option<PathBuf>,
+    /// The warning for the file as it was last read, so that AUTH does not repeat it.
+    warning: Arc<Mutex<Option<String>>>,
+}
 
 /// Why there are none.
 #[derive(Debug, thiserror::Error)]
@@ -51,18 +56,36 @@ pub enum PasswordError {
 impl Passwords {
     /// Those in a file, which has to have some.
     pub fn in_file(path: &Path) -> Result<Self, PasswordError> {
-        read(path).map(|_| Self(Some(path.to_owned())))
+        let passwords = Self { path: Some(path.to_owned()), ..Self::default() };
+        passwords.read_and_warn(path)?;
+        Ok(passwords)
+    }
+
+    /// Reads the file and returns what the operator should know about it, if anything.
+    pub(crate) fn check_file(path: &Path) -> Option<String> {
+        read(path).map_or_else(|error| Some(error.to_string()), |text| comment_warning(path, &text))
+    }
+
+    fn read_and_warn(&self, path: &Path) -> Result<Zeroizing<String>, PasswordError> {
+        let text = read(path)?;
+        let warning = comment_warning(path, &text);
+        let mut last = self.warning.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(new) = warning.as_ref().filter(|_| warning != *last) {
+            tracing::warn!("{new}");
+        }
+        *last = warning;
+        Ok(text)
     }
 
     /// Whether anybody is let in.
     pub fn is_open(&self) -> bool {
-        self.0.is_none()
+        self.path.is_none()
     }
 
     /// Whether this is a password. How long that takes says nothing but how long they are.
     pub fn has(&self, said: &[u8]) -> Result<bool, PasswordError> {
-        let Some(path) = &self.0 else { return Ok(true) };
-        let lines = read(path)?;
+        let Some(path) = &self.path else { return Ok(true) };
+        let lines = self.read_and_warn(path)?;
         let is_said = |line: &[u8]| {
             line.len() == said.len() && line.iter().zip(said).fold(0, |differ, (a, b)| differ | (a ^ b)) == 0
         };
@@ -72,6 +95,19 @@ impl Passwords {
 
 fn passwords(text: &str) -> impl Iterator<Item = &str> {
     text.strip_prefix('\u{feff}').unwrap_or(text).lines().filter(|line| !line.is_empty())
+}
+
+/// Names the lines that look like comments. They stay valid, because a real password can start like one.
+fn comment_warning(path: &Path, text: &str) -> Option<String> {
+    let lines = (1_usize..).zip(text.trim_start_matches('\u{feff}').lines());
+    let comments = lines.filter(|(_, line)| line.starts_with(['#', ';']) || line.starts_with("//"));
+    let numbers: Vec<_> = comments.map(|(number, _)| number.to_string()).collect();
+    let lines = match &numbers[..] {
+        [] => return None,
+        [number] => format!("line {number} looks like a comment"),
+        _ => format!("lines {} look like comments", numbers.join(", ")),
+    };
+    Some(format!("{}: {lines}, but every line is accepted as a password; remove comments", path.display()))
 }
 
 fn read(path: &Path) -> Result<Zeroizing<String>, PasswordError> {

@@ -97,3 +97,44 @@ fn nobody_goes_round_the_passwords_over_udp() {
         assert!(!refused.status.success() && said.contains(".1:7100 over UDP would need nothing"), "{said}");
     }
 }
+
+struct KillOnDrop(std::process::Child);
+
+impl Drop for KillOnDrop {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+#[test]
+fn a_password_that_looks_like_a_comment_is_reported() {
+    let dir = tempfile::tempdir().unwrap();
+    let [config, passwords, log] = ["cluster.toml", "passwords", "log"].map(|name| dir.path().join(name));
+    let address = std::net::SocketAddr::from(([127, 0, 0, 1], free_ports(1)));
+    ClusterConfig::new(7, vec![address]).save(&config).unwrap();
+    write(&passwords, "one\n\n#s3cret\n").unwrap();
+    set_permissions(&passwords, Permissions::from_mode(0o600)).unwrap();
+    let output = std::fs::File::create(&log).unwrap();
+    let mut command = std::process::Command::new(common::program());
+    command.args(["replica", "--backend", "udp", "--id", "0", "--resp", &address.to_string()]);
+    command.arg("--config").arg(&config).arg("--resp-passwords").arg(&passwords);
+    let _replica = KillOnDrop(command.stdout(output.try_clone().unwrap()).stderr(output).spawn().unwrap());
+    let logged = || std::fs::read_to_string(&log).unwrap();
+    let await_log = |text: &str| common::wait_for(text, || logged().contains(text).then_some(()));
+    await_log("line 3 looks like a comment");
+    let mut client = Redis::connect(address);
+    assert_eq!(client.call(&["AUTH", "#s3cret"]), "+OK", "existing passwords stay valid");
+
+    write(&passwords, "#\none\n").unwrap();
+    let reloaded = common::wait_for("the replica to answer", || {
+        Some(common::run(&["reload", "--config", config.to_str().unwrap()])).filter(|it| it.status.success())
+    });
+    assert!(common::stdout(&reloaded).contains("line 1 looks like a comment"), "{reloaded:?}");
+    await_log("line 1 looks like a comment");
+
+    write(&passwords, "one\n// old\n; older\n").unwrap();
+    assert_eq!(client.call(&["AUTH", "one"]), "+OK");
+    await_log("lines 2, 3 look like comments");
+    assert!(!logged().contains("s3cret"));
+}

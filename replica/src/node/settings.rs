@@ -2,7 +2,7 @@
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -15,6 +15,9 @@ use super::names::Names;
 /// Has the member look for the others there, and says who has moved.
 type Locate<'a> = dyn FnMut(Vec<SocketAddr>) -> electrode::Result<Vec<String>> + 'a;
 
+/// Returns a warning about a file, if there is one.
+type FileCheck = fn(&Path) -> Option<String>;
+
 /// Where a member's settings come from, and those that it has.
 #[derive(Debug)]
 pub struct SettingsSource {
@@ -24,6 +27,7 @@ pub struct SettingsSource {
     /// Of the file, whatever the command line said.
     durability: Option<Durability>,
     set_log_level: fn(LogLevel),
+    file_checks: Vec<(PathBuf, FileCheck)>,
     names: Names,
     /// The file names a host that is being looked up.
     waits: bool,
@@ -58,7 +62,16 @@ impl SettingsSource {
     pub fn new(path: PathBuf, asked: Arc<AtomicBool>, current: Group) -> Self {
         let durability = Group::load(&path).ok().map(|file| file.durability);
         let names = Names::new(&current);
-        Self { path, asked, current, durability, set_log_level: drop, names, waits: false }
+        Self {
+            path,
+            asked,
+            current,
+            durability,
+            set_log_level: drop,
+            file_checks: Vec::new(),
+            names,
+            waits: false,
+        }
     }
 
     /// The same, read again on SIGHUP, which no longer ends the process.
@@ -74,6 +87,18 @@ impl SettingsSource {
     pub fn with_log(self, set: fn(LogLevel)) -> Self {
         set(self.current.log_level);
         Self { set_log_level: set, ..self }
+    }
+
+    /// Runs `check` on an application's file, if there is one, at each reload. The warning that it returns is logged and
+    /// added to the result of the reload.
+    #[must_use]
+    pub fn with_file_check(mut self, path: Option<PathBuf>, check: FileCheck) -> Self {
+        self.file_checks.extend(path.map(|path| (path, check)));
+        self
+    }
+
+    pub(super) fn file_warnings(&self) -> impl Iterator<Item = String> {
+        self.file_checks.iter().filter_map(|(path, check)| check(path))
     }
 
     /// Has the hosts followed that the file names.

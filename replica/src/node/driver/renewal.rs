@@ -99,6 +99,10 @@ impl<M: StateMachine> Driver<M> {
         };
         self.tell_outcome(&outcome);
         let mut outcomes: Vec<_> = std::iter::once(outcome).chain(self.renewals.keys.take()).collect();
+        for warning in settings.file_warnings() {
+            self.inbox.events.warn_anew(About::default(), &warning, 0);
+            outcomes.push(Ok(format!("warning: {warning}")));
+        }
         outcomes.sort_by_key(Result::is_ok);
         let said: Vec<_> = outcomes.iter().map(|(Ok(text) | Err(text))| text.as_str()).collect();
         let (count, refused) =
