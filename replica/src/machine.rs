@@ -32,6 +32,13 @@ pub trait StateMachine: Send + 'static {
     /// Appends the answer to a question that changes nothing.
     fn read(&self, query: &[u8], answer: &mut Vec<u8>);
 
+    /// Like [`Self::read`], for responses that depend on the current time, such as a remaining TTL. `time_ms` is this
+    /// replica's estimate of the cluster time, and never earlier than the last op. The leader supplies a current one only
+    /// for queries that have an [`Self::ends_ms`].
+    fn read_at_time(&self, query: &[u8], _time_ms: u64, answer: &mut Vec<u8>) {
+        self.read(query, answer);
+    }
+
     /// The state of this moment. It is taken on the thread that applies, so it must be ready in a millisecond: persistent maps
     /// (crate `imbl`), or parts behind `Arc` that are copied when they change. Another thread writes it down.
     fn image(&self) -> Image;
@@ -56,6 +63,18 @@ pub trait StateMachine: Send + 'static {
     /// larger. If so it is refused. What deletes has to be let in.
     fn grows(&self, _command: &[u8]) -> bool {
         true
+    }
+
+    /// Whether a write fits a size limit of the state machine's own, once up to `pending_bytes` of earlier commands are
+    /// applied. If not, the leader refuses it as it does when the state is full.
+    fn has_room_for(&self, _command: &[u8], _pending_bytes: usize) -> bool {
+        true
+    }
+
+    /// About how many calls of [`Self::advance`] it takes to free what has expired at `time_ms`. An idle leader orders
+    /// no-ops until this is 0.
+    fn reclaim_ops(&self, _time_ms: u64) -> u64 {
+        0
     }
 
     /// The next op, whatever it is: comes before each [`Self::apply`], and also for ops that carry no command.
@@ -320,6 +339,18 @@ impl StateMachine for Box<dyn StateMachine> {
 
     fn grows(&self, command: &[u8]) -> bool {
         (**self).grows(command)
+    }
+
+    fn read_at_time(&self, query: &[u8], time_ms: u64, answer: &mut Vec<u8>) {
+        (**self).read_at_time(query, time_ms, answer);
+    }
+
+    fn has_room_for(&self, command: &[u8], pending_bytes: usize) -> bool {
+        (**self).has_room_for(command, pending_bytes)
+    }
+
+    fn reclaim_ops(&self, time_ms: u64) -> u64 {
+        (**self).reclaim_ops(time_ms)
     }
 
     fn advance(&mut self, at: At) {

@@ -80,24 +80,32 @@ impl<M: StateMachine> Replica<M> {
     /// Whether the state has room for a new write. If not, its client hears so.
     pub(super) fn has_room(&mut self, from: SocketAddr, request: ClientRequest<'_>) -> bool {
         let (max, member) = self.capacity.least(self.electorate().voters());
-        let Some(state) = self.service.machine().stats().bytes.filter(|_| max != UNBOUNDED) else {
-            return true;
-        };
         let Role::Leader(leader) = &self.role else { return true };
+        let machine = self.service.machine();
+        let (state, max) = machine.stats().bytes.map_or((0, UNBOUNDED), |state| (state, max));
         let queued = leader.batcher.queued_bytes() + leader.assemblies.bytes() + self.service.partial_bytes();
-        let needed = state + (queued + request.command.len()) as u64;
+        let needed = state.saturating_add((queued + request.command.len()) as u64);
+        let fits_members = |in_flight: usize| needed.saturating_add(in_flight as u64) <= max;
+        let fits =
+            |in_flight| fits_members(in_flight) && machine.has_room_for(request.command, queued + in_flight);
         // What was applied is in the state already; looking through the log for the rest is worth it near the bound only.
-        if needed + self.log.payload_bytes() as u64 <= max {
+        if fits(self.log.payload_bytes()) {
             self.capacity.told &= needed > max / 8 * 7;
             return true;
         }
         let in_flight: usize =
             self.log.entries_from(self.applied.next()).map(|entry| entry.payload.len()).sum();
-        if needed + in_flight as u64 <= max || !self.service.machine().grows(request.command) {
+        self.capacity.told &= needed.saturating_add(in_flight as u64) > max / 8 * 7;
+        if fits(in_flight) || !machine.grows(request.command) {
             return true;
         }
+        if self.reclaim_now() {
+            self.counters.requests_try_again += 1;
+            self.answer(from, request, ReplyStatus::TryAgain);
+            return false;
+        }
         self.capacity.refused += 1;
-        if !std::mem::replace(&mut self.capacity.told, true) {
+        if !fits_members(in_flight) && !std::mem::replace(&mut self.capacity.told, true) {
             self.outbox.push(Action::Warn(Warning::Full { state_bytes: state, max, member }));
         }
         let ClientRequest { client, request, attempt, .. } = request;

@@ -80,6 +80,8 @@ pub(super) struct Leader {
     pub(super) telling: Telling,
     /// Since the first batch.
     pub(super) time: Option<GroupTime>,
+    /// When to check next for expired state. The heartbeat provides the wake-up.
+    pub(super) reclaim_at: u64,
 }
 
 impl Leader {
@@ -110,6 +112,7 @@ impl Leader {
             housekeeping_at: NEVER,
             telling: Telling::default(),
             time: None,
+            reclaim_at: now,
         }
     }
 
@@ -234,13 +237,16 @@ impl<M: StateMachine> Replica<M> {
         if may_be_unknown && !self.takes_recent(from, request) {
             return false;
         }
-        if !self.is_new(from, request) || !self.has_room(from, request) {
+        if !self.is_new(from, request) {
             return false;
         }
         if !self.knows_the_time() {
             self.counters.requests_try_again += 1;
             self.answer(from, request, ReplyStatus::TryAgain);
             return true;
+        }
+        if !self.has_room(from, request) {
+            return false;
         }
         let Role::Leader(leader) = &mut self.role else { return false };
         // One bound for what waits and what is in flight: the round slots of the fast path (L1).
@@ -315,6 +321,7 @@ impl<M: StateMachine> Replica<M> {
             Batching::One => usize::MAX,
         };
         let time_ms = self.group_time_ms();
+        self.reclaim_expired(time_ms);
         while let Role::Leader(leader) = &mut self.role
             && leader.rounds.len()
                 < if leader.batcher.next_is_ready() { pipeline.max(PIPELINE_FULL) } else { pipeline }
@@ -364,6 +371,8 @@ impl<M: StateMachine> Replica<M> {
             self.outbox.push(Action::CommitNotice { commit: self.commit });
         }
         self.tell_fingerprint();
+        // Requests missing clocks before a write has to wait for them.
+        self.knows_the_time();
         let electorate = self.electorate();
         let Role::Leader(leader) = &mut self.role else { return };
         let (question, lost) = leader.contact.tick(now, &self.config, electorate);

@@ -21,6 +21,7 @@
 //! | `parts` | commands and results that come in parts | |
 //! | `reach` | no batch longer than what reaches all members in one datagram | |
 //! | `capacity` | no write that makes the state larger than a member can hold | |
+//! | `reclaim` | expired state is freed without client traffic | |
 //! | `clocks` | the time of the group, whichever clock is wrong | |
 //! | `follower` | takes what the leader ordered, asks for what is missing | 4.1 |
 //! | `messages` | what other members say, handed on | |
@@ -87,6 +88,7 @@ mod progress;
 mod reach;
 mod reads;
 mod recent;
+mod reclaim;
 mod recovery;
 mod repeats;
 mod resend;

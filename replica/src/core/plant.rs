@@ -89,6 +89,8 @@ plants! {
     S5, "D10", "in a story only: a replica with an uncertain log tail votes before all voters have reported";
     V1, "M3", "in a story only: a membership change counts voters that respond but acknowledge nothing";
     V2, "M3", "in a story only: a leadership transfer picks its target by old acknowledgements";
+    T1, "L15", "a new leader stamps writes with the time of the last batch, however old";
+    T2, "L17", "only client traffic reclaims expired keys";
 }
 
 impl Plant {
@@ -164,7 +166,7 @@ mod tests {
             let one = Plants::from(*plant);
             assert_eq!(Plant::ALL.iter().filter(|p| one.has(**p)).collect::<Vec<_>>(), [plant]);
         }
-        assert_eq!(Plant::ALL.len(), 52);
+        assert_eq!(Plant::ALL.len(), 54);
         assert!("A10".parse::<Plant>().is_err());
     }
 }

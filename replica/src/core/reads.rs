@@ -64,7 +64,8 @@ impl<M: StateMachine> Replica<M> {
     pub(super) fn answer_as_it_is(&mut self, to: SocketAddr, asked: ClientRequest<'_>) -> bool {
         let ClientRequest { client, request, attempt, command } = asked;
         self.read_result.clear();
-        let is_read = self.service.try_read(command, &mut self.read_result);
+        let time_ms = self.clocks.extrapolated_ms(self.now);
+        let is_read = self.service.try_read_at(command, time_ms, &mut self.read_result);
         if !is_read || self.read_result.len() > part_bytes_max(self.reach.of_all()) {
             return false;
         }
@@ -125,7 +126,7 @@ impl<M: StateMachine> Replica<M> {
             }
             self.read_result.clear();
             leader.reads_bytes -= read.command.len();
-            if !self.service.try_read(&read.command, &mut self.read_result) {
+            if !self.service.try_read_at(&read.command, time_ms.unwrap_or(0), &mut self.read_result) {
                 self.outbox.push(Action::Warn(Warning::QuestionPanicked));
                 let (status, leader, view) = (ReplyStatus::BadRequest, self.config.me, self.view);
                 let Read { to, client, request, .. } = read;

@@ -125,6 +125,12 @@ impl<M: StateMachine> Service<M> {
         catch_unwind(AssertUnwindSafe(|| self.read(command, result))).is_ok()
     }
 
+    /// [`Self::try_read`] at an estimate of the cluster time.
+    pub(crate) fn try_read_at(&self, command: &[u8], time_ms: u64, result: &mut Vec<u8>) -> bool {
+        let time_ms = time_ms.max(self.clock_ms);
+        catch_unwind(AssertUnwindSafe(|| self.machine.read_at_time(command, time_ms, result))).is_ok()
+    }
+
     /// What the answer to a question rests on; a panic of the machine is the question's.
     pub(crate) fn try_ground(&self, command: &[u8]) -> Option<Ground> {
         catch_unwind(AssertUnwindSafe(|| self.machine.ground(command))).ok().flatten()
@@ -206,7 +212,7 @@ impl<M: StateMachine> Service<M> {
 
     /// Bytes of a command of which more parts are to come.
     pub fn partial_bytes(&self) -> usize {
-        self.partial.command.len()
+        if self.partial.is_waiting() { self.partial.command.len() } else { 0 }
     }
 
     /// The replicated clock in unix milliseconds: the latest time that any applied batch had.

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::core::capacity::UNBOUNDED;
+use crate::wire::peer::Vote;
 
 /// Any time of day.
 const NOON: u64 = 1_800_000_000_000;
@@ -20,6 +21,36 @@ struct Group {
 impl Group {
     fn new() -> Self {
         Self { leader: leading(3), clients: 0 }
+    }
+
+    /// Replica 1 applies a batch stamped `NOON` at `applied_ms`, and leads from 6 s on without any clock report.
+    fn after_failover(applied_ms: u64, wall_ms: u64) -> Self {
+        let (mut leader, mut bytes, now) = (follower(1, 3), Vec::new(), 6000 * MS);
+        batch::encode_header(NOON, &mut bytes);
+        BatchEntry::NO_OP.encode(&mut bytes);
+        leader.on_logged(applied_ms * MS, View(0), op(1), op(1), op(0), &bytes);
+        leader.on_commit(View(0), op(1));
+        drain(&mut leader);
+        leader.set_wall_clock(wall_ms);
+        from(&mut leader, now, 2, left(1));
+        leader.on_frozen(now, 0);
+        drain(&mut leader);
+        let vote = Vote { last_normal_view: View(0), last_op: op(1), commit: op(1) };
+        from(&mut leader, now, 2, PeerMessage::DoViewChange { view: View(1), vote });
+        assert!(leader.is_leading());
+        leader.on_quorum(now, op(2));
+        Self { leader, clients: 0 }
+    }
+
+    /// Asserts that a write is deferred, while replica 2 is reachable.
+    #[track_caller]
+    fn defers(&mut self, now_ms: u64, wall_ms: u64) {
+        self.leader.set_wall_clock(wall_ms);
+        self.leader.on_member_heard(now_ms * MS, id(2), life(2));
+        ask(&mut self.leader, now_ms * MS, 99, 1, &set("v"));
+        let actions = drain(&mut self.leader);
+        assert_eq!(prepares(&actions), []);
+        assert_eq!(replies(&actions)[0].1, ReplyStatus::TryAgain);
     }
 
     /// Time and clock are the leader's, in milliseconds.
@@ -127,4 +158,49 @@ fn members_tell_when_they_meet_and_when_the_leader_compares() {
             Action::Send { message: PeerMessage::Welcome { .. }, .. }
         ))
     );
+}
+
+#[test]
+fn a_new_leader_counts_the_idle_time_without_clock_reports() {
+    let mut group = Group::after_failover(3, NOON + 6000);
+    assert_eq!(group.stamp(6000, NOON + 6000), NOON + 6000);
+    group.hear(6130, NOON + 6130, 2, NOON + 6130);
+    assert_eq!(group.stamp(6130, NOON + 6130), NOON + 6130);
+}
+
+#[test]
+fn writes_wait_while_the_leaders_clock_is_unconfirmed() {
+    // A log that was only just replayed, and three wrong clocks.
+    for (applied_ms, own) in [(6000, NOON), (0, NOON + YEAR), (0, NOON - YEAR), (0, NOON - 3000)] {
+        let mut group = Group::after_failover(applied_ms, own + 6000);
+        let voters = PeerMessage::Voters { who: Electorate::founders(3), members: 3 };
+        from(&mut group.leader, 6000 * MS, 2, voters);
+        group.defers(6000, own + 6000);
+        group.defers(8000, own + 8000);
+        group.hear(8000, own + 8000, 2, NOON + 8000);
+        assert_eq!(group.stamp(8000, own + 8000), NOON + 8000);
+    }
+}
+
+#[test]
+fn writes_wait_one_second_for_members_that_never_report_a_clock() {
+    let mut group = Group::after_failover(6000, NOON + 6000);
+    group.defers(6990, NOON + 6990);
+    assert_eq!(group.stamp(7000, NOON + 7000), NOON + 7000);
+}
+
+#[test]
+fn one_slow_clock_does_not_hold_the_time_back_while_a_voter_is_down() {
+    let mut group = Group::after_failover(0, NOON + 6000);
+    group.hear(6000, NOON + 6000, 2, NOON - YEAR);
+    assert_eq!(group.stamp(60_000, NOON + 60_000), NOON + 60_000);
+}
+
+#[test]
+fn writes_wait_for_a_third_clock_if_two_disagree_after_a_restart() {
+    let mut group = Group::after_failover(6000, NOON + 6000);
+    group.hear(6000, NOON + 6000, 2, NOON - YEAR);
+    group.defers(6000, NOON + 6000);
+    group.hear(6010, NOON + 6010, 0, NOON + 6010);
+    assert_eq!(group.stamp(6010, NOON + 6010), NOON + 6010);
 }
