@@ -8,7 +8,8 @@
 //! | [`outcome`] | what is answered, and its bytes |
 //! | `pairs` | all pairs, and the clock |
 //! | `space` `key` [`databases`] | one database: pairs in a lasting order, deadlines, the running hash |
-//! | `scan` | walking through the keys |
+//! | `scan` `pattern` | walking through the keys; glob patterns |
+//! | `admission` | transactions that the leader refuses |
 //! | `watches` | which keys changed since somebody watches them |
 //! | `execute` | what each command does |
 //! | `replicated` | the store as a state machine of a group |
@@ -17,6 +18,7 @@
 //! and the state before it alone, so replicas that apply the same log stay equal. There is no other clock
 //! than the one in the log.
 
+pub(crate) mod admission;
 pub mod client;
 pub mod command;
 pub mod databases;
@@ -26,6 +28,7 @@ pub(crate) mod gathering;
 mod key;
 pub mod outcome;
 mod pairs;
+mod pattern;
 mod repeats;
 mod replicated;
 mod scan;

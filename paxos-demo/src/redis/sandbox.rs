@@ -116,6 +116,10 @@ impl Sandbox {
                 let keys = if cursor == u64::MAX { Vec::new() } else { self.list(database, pattern)? };
                 return Ok(Reply::Array(vec![Reply::Bulk(b"0".into()), Reply::Array(keys)]));
             }
+            // Without an op the clock of the copies can be arbitrarily old.
+            Command::Ttl { key } if self.store.get(key).is_some_and(|pair| pair.deadline_ms.is_some()) => {
+                self.need_op()
+            }
             // The old value may be longer than an op returns.
             Command::SetWith { key, value, options } if options.return_old => {
                 let old = self.apply(Command::Get { key }, shape, name)?;
@@ -329,6 +333,15 @@ mod tests {
                 prop_assert_eq!(group.get(key), whole.store.get(key));
             }
         }
+    }
+
+    #[test]
+    fn a_remaining_ttl_needs_the_time_of_a_new_op() {
+        let mut sandbox = Sandbox::new(group(), [b"a".to_vec(), b"b".to_vec()].into(), BTreeMap::new(), None);
+        run(&mut sandbox, "pttl a").unwrap();
+        assert_eq!(sandbox.take_needs(), None);
+        run(&mut sandbox, "pttl b").unwrap();
+        assert_eq!(sandbox.take_needs(), Some(Needs { op: true, ..Needs::default() }));
     }
 
     #[test]

@@ -13,6 +13,7 @@ use super::pipeline::Pipeline;
 use super::rehearsal::{self, Step};
 use super::scripts::{self, Scripts};
 use super::wire::Reply;
+use crate::store::admission::scans_too_much;
 use crate::store::outcome::SHORT_SHARE_BYTES;
 use crate::store::{
     COMMANDS_MAX, Command, KEPT_RESULT_BYTES_MAX, Outcome, SHORT_COMMANDS_MAX, Strings, Watched,
@@ -98,6 +99,7 @@ impl Transaction {
             return Err(Refusal::Plain(ABORTED));
         }
         if let Some(commands) = self.commands()
+            && !scans_too_much(Strings::new(&commands))
             && is_answered_whole(pipeline, &commands).await?
         {
             let commands = Strings::new(&commands);

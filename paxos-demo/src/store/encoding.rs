@@ -30,10 +30,10 @@ const TTL: u8 = 13;
 const DB_SIZE: u8 = 14;
 pub(super) const MANY: u8 = 15;
 const WATCH: u8 = 16;
-const IF_UNCHANGED: u8 = 17;
+pub(super) const IF_UNCHANGED: u8 = 17;
 const FLUSH: u8 = 18;
-const SCAN: u8 = 19;
-const COMMIT: u8 = 20;
+pub(super) const SCAN: u8 = 19;
+pub(super) const COMMIT: u8 = 20;
 const CLOCK: u8 = 21;
 
 // Flags of SET.

@@ -76,7 +76,7 @@ impl KvStore {
     /// Appends the result of one command; `bytes_max` bounds all of `result`.
     fn apply_one(&mut self, command: &Command<'_>, bytes_max: usize, result: &mut Vec<u8>) {
         if command.is_read() {
-            self.answer(command, bytes_max, result);
+            self.answer(command, self.clock_ms(), bytes_max, result);
         } else {
             self.change(command, bytes_max, result);
         }
@@ -84,6 +84,11 @@ impl KvStore {
 
     /// Executes a command that changes nothing ([`Command::is_read`]); any other is answered as invalid.
     pub fn read(&self, command: &[u8], result: &mut Vec<u8>) {
+        self.read_at(command, self.clock_ms(), result);
+    }
+
+    /// Like [`Self::read`], with TTLs counted from `time_ms`. Keys still expire only by ops.
+    pub(super) fn read_at(&self, command: &[u8], time_ms: u64, result: &mut Vec<u8>) {
         match Command::parse(command) {
             Ok(Command::IfUnchanged { watched, .. }) if self.watches.have_changed(watched) => {
                 Outcome::Absent.encode(result);
@@ -91,16 +96,16 @@ impl KvStore {
             Ok(Command::Many { commands } | Command::IfUnchanged { commands, .. }) => {
                 let mut results = Results::new(result);
                 for command in commands.iter() {
-                    results.push(|result| self.read(command, result));
+                    results.push(|result| self.read_at(command, time_ms, result));
                 }
             }
-            Ok(command) => self.answer(&command, READ_RESULT_BYTES_MAX, result),
+            Ok(command) => self.answer(&command, time_ms, READ_RESULT_BYTES_MAX, result),
             Err(_) => Outcome::Invalid.encode(result),
         }
     }
 
     /// Appends the answer to a read; `bytes_max` bounds all of `result`.
-    fn answer(&self, command: &Command<'_>, bytes_max: usize, result: &mut Vec<u8>) {
+    fn answer(&self, command: &Command<'_>, time_ms: u64, bytes_max: usize, result: &mut Vec<u8>) {
         let integer = |number: usize| Outcome::Integer(number as i64);
         let fits = |bytes: usize| result.len() + 1 + bytes <= bytes_max;
         let outcome = match *command {
@@ -122,7 +127,7 @@ impl KvStore {
             Command::Ttl { key } => Outcome::Integer(match self.get(key).map(|pair| pair.deadline_ms) {
                 None => -2,
                 Some(None) => -1,
-                Some(Some(at)) => (at - self.clock_ms()) as i64,
+                Some(Some(at)) => at.saturating_sub(time_ms) as i64,
             }),
             Command::ExpireTime { key } => {
                 Outcome::Integer(match self.get(key).map(|pair| pair.deadline_ms) {

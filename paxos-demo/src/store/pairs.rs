@@ -101,6 +101,14 @@ impl KvStore {
         self.spaces.iter().filter_map(|space| space.next_deadline(self.clock_ms)).min()
     }
 
+    /// A lower bound on the sweeps that drop everything due at `time_ms`; 0 only if nothing is due.
+    pub(super) fn sweeps_needed(&self, time_ms: u64) -> u64 {
+        let due = |space: &Space| {
+            space.due.max(space.deadlines.first().is_some_and(|(at, _)| *at <= time_ms).into())
+        };
+        self.spaces.iter().map(due).sum::<usize>().div_ceil(SWEEP_PAIRS) as u64
+    }
+
     /// Drops some of what is due.
     #[inline]
     pub(super) fn sweep(&mut self) {
@@ -183,12 +191,18 @@ impl KvStore {
         for (database, space) in (0..).zip(&mut self.spaces).skip(first).take(count) {
             self.watches.note_database(database);
             let clock_ms = self.clock_ms;
-            self.watches.note_all(|hash| {
+            let is_live = |pair: &Pair| pair.deadline_ms.is_none_or(|at| at > clock_ms);
+            let has_live_key = |hash| {
                 let next = space.pairs.get_next(&Name::before(hash));
-                next.is_some_and(|(key, pair)| {
-                    key.hash() == hash && pair.deadline_ms.is_none_or(|at| at > clock_ms)
-                })
-            });
+                next.is_some_and(|(key, pair)| key.hash() == hash && is_live(pair))
+            };
+            // Walk the smaller set, so that repeated flushes in one transaction stay cheap.
+            if space.pairs.len() < self.watches.key_count() {
+                let hashes = space.pairs.keys().map(Key::hash);
+                hashes.filter(|hash| has_live_key(*hash)).for_each(|hash| self.watches.note(hash));
+            } else {
+                self.watches.note_all(has_live_key);
+            }
             space.clear();
         }
     }

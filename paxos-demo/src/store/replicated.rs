@@ -12,6 +12,7 @@ use imbl::OrdMap;
 use zerocopy::byteorder::little_endian::{U32, U64};
 use zerocopy::{FromBytes, FromZeros, Immutable, IntoBytes, KnownLayout, Unaligned};
 
+use super::admission::scans_too_much;
 use super::pairs::PAIR_OVERHEAD_BYTES;
 use super::watches::Watches;
 use super::{Command, KEPT_RESULT_BYTES_MAX, KvStore};
@@ -35,6 +36,10 @@ impl StateMachine for KvStore {
 
     fn read(&self, query: &[u8], answer: &mut Vec<u8>) {
         KvStore::read(self, query, answer);
+    }
+
+    fn read_at_time(&self, query: &[u8], time_ms: u64, answer: &mut Vec<u8>) {
+        self.read_at(query, time_ms, answer);
     }
 
     fn image(&self) -> Image {
@@ -78,6 +83,11 @@ impl StateMachine for KvStore {
 
     fn check(&self, request: &[u8], asked: Verb) -> Option<Verb> {
         match Command::parse(request) {
+            Ok(Command::Many { commands } | Command::IfUnchanged { commands, .. })
+                if scans_too_much(commands) =>
+            {
+                None
+            }
             Ok(command) if command.is_read() => Some(Verb::Read),
             Ok(_) => (asked == Verb::Write).then_some(Verb::Write),
             Err(_) => None,
@@ -90,6 +100,14 @@ impl StateMachine for KvStore {
 
     fn grows(&self, command: &[u8]) -> bool {
         Command::parse(command).is_ok_and(|command| command.grows())
+    }
+
+    fn has_room_for(&self, command: &[u8], pending_bytes: usize) -> bool {
+        self.fits_whole(command, pending_bytes)
+    }
+
+    fn reclaim_ops(&self, time_ms: u64) -> u64 {
+        self.sweeps_needed(time_ms)
     }
 
     fn advance(&mut self, at: At) {

@@ -5,6 +5,7 @@
 
 use super::databases::database_of;
 use super::key::Name;
+use super::pattern::Pattern;
 use super::{Failure, KvStore};
 
 /// Keys that are looked at in one step at most: few enough that nobody waits for it.
@@ -13,6 +14,10 @@ pub const SCAN_KEYS_MAX: usize = 10_000;
 const CURSOR_SHIFT: u32 = 11;
 /// Comparisons of a byte with a pattern in one step.
 const COMPARISONS_MAX: usize = 10_000_000;
+/// Visiting a key takes about as long as this many comparisons.
+const KEY_COST: usize = 32;
+/// The greatest [`worst_cost`].
+pub(super) const STEP_COST_MAX: usize = SCAN_KEYS_MAX * KEY_COST + COMPARISONS_MAX;
 
 impl KvStore {
     /// The next place, and the keys from `cursor` to there that are like `pattern`, in `bytes_max` at most.
@@ -27,7 +32,7 @@ impl KvStore {
         // The next place comes along.
         let (mut found, mut room) =
             (Vec::new(), bytes_max.checked_sub(1 + 4 + 8).ok_or(Failure::ResultTooLong)?);
-        let mut comparisons = COMPARISONS_MAX;
+        let (pattern, mut comparisons) = (Pattern::new(pattern), COMPARISONS_MAX);
         let Some(space) = self.space(database) else { return Ok((0, found)) };
         let Some(first) = cursor.checked_mul(1 << CURSOR_SHIFT) else { return Ok((0, found)) };
         let (count, mut looked_at) = ((count as usize).clamp(1, SCAN_KEYS_MAX), 0);
@@ -45,7 +50,7 @@ impl KvStore {
             if !self.is_there(pair) {
                 continue;
             }
-            let taken = match is_like(database_of(&key.bytes).1, pattern, &mut comparisons) {
+            let taken = match pattern.matches(database_of(&key.bytes).1, &mut comparisons) {
                 Some(false) => continue,
                 Some(true) => room.checked_sub(4 + key.bytes.len()).ok_or(Failure::ResultTooLong),
                 None => Err(Failure::PatternTooHard),
@@ -65,71 +70,13 @@ impl KvStore {
     }
 }
 
-/// Whether a key is like a pattern of Redis: `*`, `?`, `[a-z]`, `[^a]`, and `\` before what stands for itself. Nothing: anything. `None` if that
-/// takes more comparisons than are left.
-fn is_like(key: &[u8], pattern: &[u8], comparisons: &mut usize) -> Option<bool> {
-    let (mut at, mut from) = (0, 0);
-    // Behind the last star, and what of the key it has taken so far: only that one has to be tried again.
-    let mut star = None;
-    while at < key.len() {
-        *comparisons = comparisons.checked_sub(1)?;
-        match pattern.get(from) {
-            Some(b'*') => {
-                from += 1;
-                star = Some((from, at));
-                continue;
-            }
-            Some(_) => {
-                if let Some(length) = one(key[at], &pattern[from..]) {
-                    (at, from) = (at + 1, from + length);
-                    continue;
-                }
-            }
-            None if pattern.is_empty() => return Some(true),
-            None => {}
-        }
-        let Some((behind, taken)) = star else { return Some(false) };
-        star = Some((behind, taken + 1));
-        (at, from) = (taken + 1, behind);
-    }
-    Some(pattern[from..].iter().all(|byte| *byte == b'*'))
-}
-
-/// How much of the pattern stands for this byte, if it does.
-fn one(byte: u8, pattern: &[u8]) -> Option<usize> {
-    match pattern {
-        [b'?', ..] => Some(1),
-        [b'\\', literal, ..] => (*literal == byte).then_some(2),
-        [b'[', rest @ ..] => {
-            let is_not = rest.first() == Some(&b'^');
-            let (mut at, mut has) = (usize::from(is_not), false);
-            loop {
-                match &rest[at.min(rest.len())..] {
-                    // One that is not closed ends with the pattern.
-                    [] => break,
-                    [b']', ..] => {
-                        at += 1;
-                        break;
-                    }
-                    [b'\\', literal, ..] => {
-                        has |= *literal == byte;
-                        at += 2;
-                    }
-                    [a, b'-', b, ..] => {
-                        has |= (*a.min(b)..=*a.max(b)).contains(&byte);
-                        at += 3;
-                    }
-                    [literal, ..] => {
-                        has |= *literal == byte;
-                        at += 1;
-                    }
-                }
-            }
-            (has != is_not).then_some(1 + at)
-        }
-        [literal, ..] => (*literal == byte).then_some(1),
-        [] => None,
-    }
+/// An upper bound on the work of one step, in comparisons, whatever is stored.
+pub(super) fn worst_cost(count: u32, pattern: &[u8]) -> usize {
+    let keys = (count as usize).clamp(1, SCAN_KEYS_MAX);
+    // Without backtracking the work per key does not depend on the key's length.
+    let backtracks = pattern.strip_suffix(b"*").unwrap_or(pattern).contains(&b'*');
+    let per_key = if backtracks { COMPARISONS_MAX } else { pattern.len() };
+    keys * KEY_COST + keys.saturating_mul(per_key).min(COMPARISONS_MAX)
 }
 
 #[cfg(test)]
@@ -157,7 +104,7 @@ mod tests {
         ] {
             for (words, expected) in [(like, true), (unlike, false)] {
                 for word in words {
-                    let is_like = is_like(word.as_bytes(), pattern.as_bytes(), &mut 1000);
+                    let is_like = Pattern::new(pattern.as_bytes()).matches(word.as_bytes(), &mut 1000);
                     assert_eq!(is_like, Some(expected), "{word} {pattern}");
                 }
             }
@@ -168,6 +115,19 @@ mod tests {
         let (first, none) = store.scan(0, 0, 1, pattern.as_bytes(), 1 << 20).unwrap();
         assert_eq!(none.len(), 0);
         assert_eq!(store.scan(0, first, 1, pattern.as_bytes(), 1 << 20), Err(Failure::PatternTooHard));
+    }
+
+    /// Reading the pattern again for each byte or key would take hours here.
+    #[test]
+    fn a_long_pattern_is_read_once_per_step() {
+        let mut store = KvStore::default();
+        (0..10_000).for_each(|n| store.set(format!("{n:040}").as_bytes(), b"", None));
+        let class = format!("*[{}7]", "x".repeat(1_000_000));
+        let stars = format!("{}7{}", "?".repeat(39), "*".repeat(1_000_000));
+        for pattern in [class, stars] {
+            let (next, keys) = store.scan(0, 0, 10_000, pattern.as_bytes(), 1 << 20).unwrap();
+            assert_eq!((next, keys.len()), (0, 1000));
+        }
     }
 
     /// All keys of a database, `count` at a time.

@@ -1,6 +1,8 @@
 //! Bytes of commands and results, and what each command does.
 
+mod leader;
 mod model;
+mod pattern;
 mod snapshot;
 mod watch;
 
@@ -425,5 +427,22 @@ fn results_round_trip() {
     }
     for bytes in [&b""[..], &[0, 0], &[4, 1], &[5, 1, 0, 0, 0], &[6], &[6, 99], &[99]] {
         assert_eq!(Outcome::parse(bytes), Err(CommandError::Result), "{bytes:?}");
+    }
+}
+
+#[test]
+fn a_flush_changes_only_live_keys_whether_more_are_watched_or_stored() {
+    for unwatched in [0, 10] {
+        let mut store = KvStore::at(5);
+        (0..unwatched).for_each(|n| store.set(&[n], b"", None));
+        store.set(b"live", b"", None);
+        store.set(b"expired", b"", Some(5));
+        let watches = [&b"live"[..], b"expired", b"absent"].map(|key| {
+            let mut watched = Watched::default();
+            watched.add(&[key], store.watches.watch([key].into_iter()));
+            watched.bytes()
+        });
+        store.flush(None);
+        assert_eq!(watches.map(|watched| store.watches.have_changed(&watched)), [true, false, false]);
     }
 }

@@ -108,6 +108,11 @@ impl Watches {
         })
     }
 
+    /// Number of watched keys.
+    pub fn key_count(&self) -> usize {
+        self.recent.len() + self.older.len()
+    }
+
     /// Whether nothing was ever watched.
     pub fn is_empty(&self) -> bool {
         self.turn == 0

@@ -83,3 +83,17 @@ fn a_web_page_writes_nothing() {
     assert!(client.call(&["AUTH", "somebody", "s3cret"]).starts_with("-WRONGPASS"));
     assert_eq!(client.call(&["HELLO", "3", "AUTH", "default", "x", "SETNAME", "me"]), "%7");
 }
+
+#[test]
+fn a_transaction_with_more_scans_than_one_op_allows_still_runs() {
+    let cluster = common::start(common::patient(super::spec()));
+    let [mut client, ..] = clients(&cluster);
+    assert_eq!([client.call(&["MULTI"]), client.call(&["SET", "ab", "1"])], ["+OK", "+QUEUED"]);
+    for _ in 0..5 {
+        assert_eq!(client.call(&["SCAN", "0", "MATCH", "*[bc]"]), "+QUEUED");
+    }
+    assert_eq!([client.call(&["EXEC"]), client.reply()], ["*6", "+OK"]);
+    for _ in 0..5 {
+        assert_eq!([(); 4].map(|()| client.reply()), ["*2", "0", "*1", "ab"]);
+    }
+}

@@ -1,0 +1,89 @@
+//! Compiled patterns versus the released matcher, whose results are in stored logs.
+
+use crate::store::pattern::Pattern;
+
+#[test]
+fn results_and_comparison_counts_equal_those_of_the_released_matcher() {
+    let mut rng = fastrand::Rng::with_seed(1);
+    let mut seen = std::collections::BTreeSet::new();
+    for round in 0..100_000 {
+        let mut text = |alphabet: &[u8]| -> Vec<u8> {
+            (0..rng.usize(0..9))
+                .map(|_| alphabet.get(rng.usize(0..=alphabet.len())).map_or(rng.u8(..), |b| *b))
+                .collect()
+        };
+        let (key, pattern) = (text(b"aaab-]\\\0\xff"), text(b"aab***?[[]^--\\\0\xff"));
+        let [mut old, mut new] = [round % 30; 2];
+        let expected = is_like(&key, &pattern, &mut old);
+        let found = Pattern::new(&pattern).matches(&key, &mut new);
+        assert_eq!(found.zip(Some(new)), expected.zip(Some(old)), "{key:?} {pattern:?}");
+        seen.insert(found);
+    }
+    assert_eq!(seen.len(), 3);
+}
+
+/// The released matcher, unchanged.
+fn is_like(key: &[u8], pattern: &[u8], comparisons: &mut usize) -> Option<bool> {
+    let (mut at, mut from) = (0, 0);
+    // Behind the last star, and what of the key it has taken so far: only that one has to be tried again.
+    let mut star = None;
+    while at < key.len() {
+        *comparisons = comparisons.checked_sub(1)?;
+        match pattern.get(from) {
+            Some(b'*') => {
+                from += 1;
+                star = Some((from, at));
+                continue;
+            }
+            Some(_) => {
+                if let Some(length) = one(key[at], &pattern[from..]) {
+                    (at, from) = (at + 1, from + length);
+                    continue;
+                }
+            }
+            None if pattern.is_empty() => return Some(true),
+            None => {}
+        }
+        let Some((behind, taken)) = star else { return Some(false) };
+        star = Some((behind, taken + 1));
+        (at, from) = (taken + 1, behind);
+    }
+    Some(pattern[from..].iter().all(|byte| *byte == b'*'))
+}
+
+/// How much of the pattern stands for this byte, if it does.
+fn one(byte: u8, pattern: &[u8]) -> Option<usize> {
+    match pattern {
+        [b'?', ..] => Some(1),
+        [b'\\', literal, ..] => (*literal == byte).then_some(2),
+        [b'[', rest @ ..] => {
+            let is_not = rest.first() == Some(&b'^');
+            let (mut at, mut has) = (usize::from(is_not), false);
+            loop {
+                match &rest[at.min(rest.len())..] {
+                    // One that is not closed ends with the pattern.
+                    [] => break,
+                    [b']', ..] => {
+                        at += 1;
+                        break;
+                    }
+                    [b'\\', literal, ..] => {
+                        has |= *literal == byte;
+                        at += 2;
+                    }
+                    [a, b'-', b, ..] => {
+                        has |= (*a.min(b)..=*a.max(b)).contains(&byte);
+                        at += 3;
+                    }
+                    [literal, ..] => {
+                        has |= *literal == byte;
+                        at += 1;
+                    }
+                }
+            }
+            (has != is_not).then_some(1 + at)
+        }
+        [literal, ..] => (*literal == byte).then_some(1),
+        [] => None,
+    }
+}
