@@ -8,6 +8,8 @@ use electrode::model::frame;
 use fastrand::Rng;
 
 use super::check::replay::{Answer, Replay};
+use super::check::ttl::{LOCK_KEY, TtlChecker, expiring_key};
+use super::expiry::ExpiryWorkload;
 use super::weather::{MS, US, Weather};
 use super::wire::build;
 use super::world::{Frame, Happening, World};
@@ -26,6 +28,8 @@ pub(super) struct Client {
     command: Vec<u8>,
     /// Last op known to be answered when the request was made.
     after: usize,
+    /// When the request was first sent.
+    sent_at: u64,
     /// Since when it watches the number.
     turn: Option<u64>,
 }
@@ -40,6 +44,8 @@ pub(super) struct Clients {
     next_id: u64,
     value_bytes_max: usize,
     pub replay: Replay,
+    pub expiry: Option<ExpiryWorkload>,
+    pub ttl: TtlChecker,
     pub answers: u64,
     /// Highest op whose answer was seen.
     answered_op: usize,
@@ -57,6 +63,8 @@ impl Clients {
             next_id: 1,
             value_bytes_max: weather.value_bytes_max,
             replay: Replay::default(),
+            expiry: None,
+            ttl: TtlChecker::default(),
             answers: 0,
             answered_op: 0,
             unknown: 0,
@@ -72,6 +80,7 @@ impl Clients {
                 left: u32::MAX,
                 command: Vec::new(),
                 after: 0,
+                sent_at: 0,
                 turn: None,
             });
         }
@@ -135,6 +144,9 @@ impl World {
             if self.clients.all[index].left == 0 {
                 return;
             }
+            if let Some(until) = self.idle_until() {
+                return self.plan(until, Happening::ClientTimer { client: index });
+            }
             self.next_request(index);
             return;
         }
@@ -155,6 +167,7 @@ impl World {
         let client = &mut self.clients.all[index];
         client.left = client.left.saturating_sub(1);
         client.after = answered_op;
+        client.sent_at = self.now;
         let key = [b'a' + self.rng.u8(0..3)];
         let mut value = vec![0; self.rng.usize(0..=longest)];
         value.fill_with(|| self.rng.u8(..));
@@ -167,7 +180,10 @@ impl World {
             _ => Command::Set { key: &key, value: &value },
         };
         client.command.clear();
-        if self.weather.watches && matches!(command, Command::IncrBy { .. }) {
+        let expiry = self.clients.expiry.as_mut().filter(|_| !self.calm);
+        if let Some(command) = expiry.and_then(|workload| workload.next_command(self.now)) {
+            client.command = command;
+        } else if self.weather.watches && matches!(command, Command::IncrBy { .. }) {
             encode_watching(&command, client.turn.take(), &mut client.command);
         } else {
             command.encode(&mut client.command).expect("a short key");
@@ -245,6 +261,14 @@ impl World {
                 let Self { clients, checker, trace, .. } = self;
                 clients.answers += 1;
                 trace.mix(&[index as u64, answer.request, answer.after as u64]);
+                if let Some(key) = expiring_key(&answer.command) {
+                    if key == LOCK_KEY && matches!(Outcome::parse(&answer.result), Ok(Outcome::Done)) {
+                        trace.line(self.now, |line| line.push_str(&format!("client {index} gets the lock")));
+                        let checked = clients.ttl.granted(clients.all[index].sent_at..self.now);
+                        self.violate(checked);
+                    }
+                    return self.pause_client(index);
+                }
                 match clients.replay.answered(checker.committed_ops(), answer) {
                     Ok(op) => clients.answered_op = clients.answered_op.max(op),
                     Err(violation) => self.violate(Err(violation)),
@@ -254,6 +278,11 @@ impl World {
             Step::Failed(error) => {
                 match error {
                     RequestError::TryAgain { .. } => self.clients.turned_down += 1,
+                    RequestError::Full => {
+                        self.clients.turned_down += 1;
+                        self.clients.ttl.observe(self.now, self.checker.committed_ops());
+                        self.violate(self.clients.ttl.refused(self.clients.all[index].sent_at));
+                    }
                     _ => self.clients.unknown += 1,
                 }
                 let target = self.rng.usize(0..self.weather.members);

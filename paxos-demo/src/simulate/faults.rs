@@ -52,6 +52,9 @@ impl World {
             return;
         }
         self.plan_fault(fault);
+        if self.idle_until().is_some() {
+            return;
+        }
         let members = self.weather.members;
         let node = self.rng.usize(0..members);
         let now = self.now;

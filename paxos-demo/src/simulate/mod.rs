@@ -30,6 +30,7 @@ mod cpu;
 mod disk;
 mod effect;
 mod encoder;
+mod expiry;
 mod faults;
 mod kernel_path;
 mod keys;

@@ -315,6 +315,9 @@ pub(super) fn start(shared: &Shared, node: usize) {
         let now = endpoint.now_ns();
         let mut replica = Replica::start(now, replica, memory).expect("a sound configuration and memory");
         replica.seed_address_validation(now);
+        if lock(shared).clients.expiry.is_some() {
+            replica.set_state_bytes_max(super::expiry::STATE_BYTES_MAX);
+        }
         let storage = SimStorage { shared: shared.clone(), node };
         let mut driver = Driver::new(endpoint, replica, Box::new(storage), log_slots)?;
         driver.encode_with(Box::new(SimEncoder::new(shared.clone())));

@@ -11,6 +11,7 @@ use fastrand::Rng;
 
 use super::check::{Coverage, Violation};
 use super::compare::compare;
+use super::expiry::{ExpiryWorkload, is_expiry_seed};
 use super::machine::{Fate, Process};
 use super::pump::pump;
 use super::trace::Trace;
@@ -74,17 +75,19 @@ pub fn run_seed(seed: u64, setting: &Setting) -> Outcome {
 pub(super) fn run_once(seed: u64, setting: &Setting) -> Outcome {
     let mut rng = Rng::with_seed(seed);
     let weather = Weather::draw(&mut rng, setting.replicas, setting.durability);
-    run_in(weather, rng, seed, setting)
+    run_in(Weather { expiry: is_expiry_seed(seed), ..weather }, rng, seed, setting)
 }
 
 /// The same in a weather of the caller's.
 pub(super) fn run_in(mut weather: Weather, rng: Rng, seed: u64, setting: &Setting) -> Outcome {
     weather.storm_ns = setting.storm_ms.map_or(weather.storm_ns, |ms| weather.storm_ns.min(ms * MS));
+    let expiry = weather.expiry.then(|| ExpiryWorkload::new(seed, &mut weather));
     let config = cluster_config(&weather);
     let mut trace = Trace::new(setting.trace);
     trace.line(0, |line| line.push_str(&format!("seed {seed}: {weather:?}")));
     let mut world = World::new(rng, weather, setting.plants, setting.programs, config, trace);
     world.seed = seed;
+    world.clients.expiry = expiry;
     for node in 0..world.nodes.len() {
         let at = world.rng.u64(0..5 * MS);
         world.plan(at, Happening::Start { node });
@@ -131,6 +134,7 @@ fn settle(shared: &Shared) {
         pump(shared, until);
         let mut world = lock(shared);
         world.change_keys();
+        world.step_expiry();
         if world.violation.is_some() || world.calm && world.settled().is_ok() {
             world.done = true;
             return;
@@ -154,6 +158,9 @@ impl World {
             let status = driver.replica().status();
             if status.applied.0 != ops {
                 return Err(format!("replica {node} applied {} of {ops} ops: {status:?}", status.applied));
+            }
+            if driver.replica().service().machine().iter().any(|(_, pair)| pair.deadline_ms.is_some()) {
+                return Err(format!("replica {node} has not reclaimed its expiring keys"));
             }
             if *digest.get_or_insert(status.digest) != status.digest {
                 return Err(format!("replica {node} has another state: {status:?}"));

@@ -163,6 +163,8 @@ pub(super) struct Weather {
     pub jumbo: bool,
     /// Followers answer reads, and each read goes to any member.
     pub follower_reads: bool,
+    /// Clients run the [expiry workload](super::expiry).
+    pub expiry: bool,
     /// How long a killed replica stays away at most.
     pub away_ns_max: u64,
     /// A process is interrupted at an effect.
@@ -246,6 +248,7 @@ impl Weather {
                 .or(rare.slow_clock.map(|slow| !(1 << (slow % members.unwrap_or(drawn))))),
             jumbo: rare.jumbo,
             follower_reads: rare.follower_reads,
+            expiry: false,
             away_ns_max: [5 * MS, 60 * MS, 300 * MS][rng.usize(0..3)],
             interrupt: pick(rng, &[0, 400, 100, 30]),
             interrupt_ns_max: [100 * US, 2 * MS, 20 * MS][rng.usize(0..3)],

@@ -104,7 +104,7 @@ impl World {
         self.remember(to, &frame);
         self.record(from, to, &frame);
         let index = self.links.index(from, to);
-        if self.links.blocked[index] {
+        if self.links.blocked[index] || self.loses_clock_report(&frame) {
             return;
         }
         let clogged = self.links.clogged_until[index];

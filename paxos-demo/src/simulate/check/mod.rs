@@ -1,4 +1,4 @@
-//! What must hold at every step (`paper-notes/rules.md`, C1 to C13), judged from outside: frames, calls of the
+//! What must hold at every step (`paper-notes/rules.md`, C1 to C14), judged from outside: frames, calls of the
 //! fast path and the disk, what is handed to a replica and what it wants done.
 //!
 //! | checker | says | looked at |
@@ -15,6 +15,7 @@
 //! | C11 | a restart loses nothing that its mode promises | acks against the disk, votes against the state |
 //! | C12 | the group's time is not ahead, though one clock is wrong | Prepares |
 //! | C13 | who reads by itself is the last leader | openings as leader |
+//! | C14 | a TTL lock has one holder; expired keys do not keep the store full ([`ttl`]) | responses to clients |
 //!
 //! C7 (a passed frame is byte-identical) holds in a model by construction; the fixtures of crate `electrode` check
 //! it on the programs.
@@ -25,6 +26,7 @@ pub(super) mod replay;
 #[cfg(test)]
 mod tests;
 pub(super) mod times;
+pub(super) mod ttl;
 mod voters;
 mod witness;
 
@@ -43,7 +45,7 @@ use witness::Witness;
 /// A rule was broken.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// C1 to C13, or `panic`.
+    /// C1 to C14, or `panic`.
     pub checker: &'static str,
     /// Replica that it was seen at.
     pub node: usize,

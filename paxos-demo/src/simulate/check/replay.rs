@@ -43,6 +43,10 @@ impl Replay {
             if op.client == 0 || self.executed.contains_key(&(op.client, op.request)) {
                 continue;
             }
+            // C14 judges expiring keys; no other command touches them.
+            if super::ttl::expiring_key(&command).is_some() {
+                continue;
+            }
             let result = self.execute(&command);
             self.executed.insert((op.client, op.request), (self.upto, result));
         }

@@ -1,0 +1,80 @@
+//! C14: a TTL lock has one holder at a time, and expired keys do not keep the store full.
+//!
+//! Both are judged in true time, from what clients see. The timestamps in the log are what is being tested.
+
+use std::ops::Range;
+
+use super::{Checked, Committed, Violation};
+use crate::simulate::weather::MS;
+use crate::store::Command;
+
+/// The key of the lock.
+pub(in super::super) const LOCK_KEY: &[u8] = b"lock";
+/// The TTL of the lock and of every other expiring key.
+pub(in super::super) const TTL_MS: u64 = 500;
+/// Cluster time can lag by the delay of a clock report, which the faults keep below this.
+const SLACK_MS: u64 = 200;
+
+/// The key of a command that sets a TTL.
+pub(in super::super) fn expiring_key(command: &[u8]) -> Option<&[u8]> {
+    if let Ok(Command::SetWith { key, .. }) = Command::parse(command) { Some(key) } else { None }
+}
+
+/// The history of expiring keys.
+#[derive(Debug, Default)]
+pub(in super::super) struct TtlChecker {
+    /// From request to response, for each acquisition of the lock.
+    grants: Vec<Range<u64>>,
+    ops_seen: usize,
+    /// When an expiring key other than the lock was last committed.
+    filled_at: u64,
+}
+
+impl TtlChecker {
+    /// Notes newly committed ops.
+    pub(in super::super) fn observe(&mut self, now: u64, log: &[Committed]) {
+        let fills = |op: &Committed| expiring_key(&op.command).is_some_and(|key| key != LOCK_KEY);
+        if log[self.ops_seen..].iter().any(fills) {
+            self.filled_at = now;
+        }
+        self.ops_seen = log.len();
+    }
+
+    /// A client acquired the lock at some moment of `call`.
+    pub(in super::super) fn granted(&mut self, call: Range<u64>) -> Checked {
+        let apart_ms = |other: &Range<u64>| {
+            call.end.saturating_sub(other.start).max(other.end.saturating_sub(call.start)) / MS
+        };
+        if let Some(ms) = self.grants.iter().map(apart_ms).find(|ms| ms + SLACK_MS < TTL_MS) {
+            let what = format!("a lock with a TTL of {TTL_MS} ms was granted twice within {ms} ms");
+            return Err(Violation::new("C14", 0, what));
+        }
+        self.grants.push(call);
+        Ok(())
+    }
+
+    /// A write that was sent at `sent_at` was refused because the store is full.
+    pub(in super::super) fn refused(&self, sent_at: u64) -> Checked {
+        let expired_ms = (sent_at.saturating_sub(self.filled_at) / MS).saturating_sub(TTL_MS);
+        if expired_ms <= SLACK_MS {
+            return Ok(());
+        }
+        Err(Violation::new("C14", 0, format!("the store is full {expired_ms} ms after its keys expired")))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn two_grants_must_be_a_ttl_apart_in_some_order() {
+        let accepts = |calls: [Range<u64>; 2]| {
+            let mut checker = TtlChecker::default();
+            calls.into_iter().all(|call| checker.granted(call.start * MS..call.end * MS).is_ok())
+        };
+        assert!(accepts([0..1, 500..501]));
+        assert!(accepts([600..601, 0..602]), "the first response was delayed");
+        assert!(!accepts([0..1, 130..131]));
+    }
+}
