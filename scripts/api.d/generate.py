@@ -167,7 +167,9 @@ class Checks:
 
 def is_documented_unstable(path: str) -> bool:
     """The crate documentation of electrode-replica says that its modules may change with any release."""
-    return path.startswith("electrode_replica::") and path.count("::") > 1
+    # paxos-demo re-exports these modules whole. Of their types, only the planted bugs and the messages between replicas may grow.
+    reexported = ("paxos_demo::plant::Plant", "paxos_demo::peer::PeerMessage")
+    return path in reexported or path.startswith("electrode_replica::") and path.count("::") > 1
 
 
 def dependency(crate: str, released: Json) -> str:
