@@ -105,7 +105,7 @@ fn holds_when_what_was_not_synced_is_lost() {
 }
 
 #[test]
-#[ignore = "minutes, and more memory: see paper-notes/specification.md"]
+#[ignore = "minutes, and more memory: see paper-notes/safety.md"]
 fn holds_in_larger_worlds() {
     holds("two crashes", Bounds { restarts: 2, ..Bounds::CRASHES });
     holds("a crash, three views", Bounds { views: 3, ..Bounds::CRASHES });

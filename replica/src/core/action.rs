@@ -275,30 +275,6 @@ pub enum Warning {
         /// First op after which they are known to have differed: the next one, unless those between are forgotten.
         differ: OpNumber,
     },
-    /// Too few reachable voters have an intact log (D10).
-    #[error(
-        "this replica's log may be incomplete, so the group waits for replicas {members:?}, which may hold the missing writes. Start \
-         them. If they are lost for good, `paxos-demo recover --without-missing` resumes without them"
-    )]
-    AwaitsLogs {
-        /// The voters that have not reported.
-        members: ReplicaSet,
-    },
-    /// Acknowledged writes may be missing from every log (D13).
-    #[error(
-        "the logs of replicas {members:?} may be incomplete, and the others are no quorum, so the group waits. `paxos-demo recover` \
-         resumes from the best log and says which writes may be missing"
-    )]
-    AwaitsOperator {
-        /// The voters without an intact log.
-        members: ReplicaSet,
-    },
-    /// The operator recovers the group (D13).
-    #[error("the operator accepted the loss of any writes after op {last_op}")]
-    LossAccepted {
-        /// The last op of the best log.
-        last_op: OpNumber,
-    },
 }
 
 impl Warning {
@@ -314,13 +290,9 @@ impl Warning {
             | Self::Full { member, .. } => About::member(member),
             Self::UnknownVoter(member) => About::member(member),
             Self::Diverged { leader, differ, .. } => About { op: Some(differ), ..About::member(leader) },
-            Self::LossAccepted { last_op } => About { op: Some(last_op), ..About::default() },
-            Self::AwaitsLogs { .. }
-            | Self::AwaitsOperator { .. }
-            | Self::Forgot { .. }
-            | Self::ServedFromCopy
-            | Self::Missing { .. }
-            | Self::QuestionPanicked => About::default(),
+            Self::Forgot { .. } | Self::ServedFromCopy | Self::Missing { .. } | Self::QuestionPanicked => {
+                About::default()
+            }
         }
     }
 }

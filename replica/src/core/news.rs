@@ -1,8 +1,8 @@
-//! What an operator may want to know although nothing is wrong.
+//! Changes of a replica's state that an operator may want to know of.
 
 use std::net::SocketAddr;
 
-use electrode::types::{OpNumber, ReplicaId, View};
+use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
 use thiserror::Error;
 
 /// Something that changed.
@@ -88,6 +88,30 @@ pub enum News {
         /// Its last op.
         op: OpNumber,
     },
+    /// Too few reachable voters have an intact log (D10).
+    #[error(
+        "this replica's log may be incomplete, so the group waits for replicas {members:?}, which may hold the missing writes. Start \
+         them. If they are lost for good, `paxos-demo recover --without-missing` resumes without them"
+    )]
+    AwaitsLogs {
+        /// The voters that have not reported.
+        members: ReplicaSet,
+    },
+    /// Acknowledged writes may be missing from every log (D13).
+    #[error(
+        "the logs of replicas {members:?} may be incomplete, and the others are no quorum, so the group waits. `paxos-demo recover` \
+         resumes from the best log and says which writes may be missing"
+    )]
+    AwaitsOperator {
+        /// The voters without an intact log.
+        members: ReplicaSet,
+    },
+    /// The operator recovers the group (D13).
+    #[error("the operator accepted the loss of any writes after op {last_op}")]
+    LossAccepted {
+        /// The last op of the best log.
+        last_op: OpNumber,
+    },
 }
 
 /// What an event is about, apart from its words.
@@ -116,6 +140,17 @@ impl About {
 }
 
 impl News {
+    /// Whether service or data is affected, so that the event is logged as a warning.
+    pub(crate) fn is_warning(&self) -> bool {
+        matches!(
+            self,
+            Self::Leaves { why: Departure::Alone, .. }
+                | Self::AwaitsLogs { .. }
+                | Self::AwaitsOperator { .. }
+                | Self::LossAccepted { .. }
+        )
+    }
+
     /// What it is about.
     pub fn about(&self) -> About {
         let (mut view, mut member, mut op) = (None, None, None);
@@ -126,7 +161,8 @@ impl News {
             Self::Recovered { op: last } | Self::CatchesUp { have: last } => op = Some(last),
             Self::ResumesVoting { view: of, op: last } => (view, op) = (Some(of), Some(last)),
             Self::GivesUp { first } => op = Some(first),
-            Self::Fetches { .. } => {}
+            Self::LossAccepted { last_op } => op = Some(last_op),
+            Self::Fetches { .. } | Self::AwaitsLogs { .. } | Self::AwaitsOperator { .. } => {}
             Self::Back { member: other } | Self::LeftToLeader { member: other, .. } => member = Some(other),
         }
         About { view, member, op, address: None }

@@ -8,7 +8,6 @@ use super::electorate::{CHANGEABLE, Electorate, leader_of};
 use super::fetch::Fetch;
 use super::{
     Action, Departure, Fatal, GateRole, Intent, LogReport, NEVER, News, Replica, ReplicaConfig, Role, Survey,
-    Warning,
 };
 use crate::machine::StateMachine;
 use crate::wire::peer::{PeerMessage, ViewStart};
@@ -28,7 +27,7 @@ pub(super) struct Recovery {
     /// The logs that were reported since then.
     survey: Survey,
     /// What the operator was last told that the group waits for.
-    awaits: Option<Warning>,
+    awaits: Option<News>,
     /// Where this replica will go on, once everything is there.
     pub(super) goal: Option<(View, ViewStart)>,
     pub(super) fetch: Option<Fetch>,
@@ -251,7 +250,7 @@ impl<M: StateMachine> Replica<M> {
             && self.now >= recovery.lost_since.saturating_add(self.config.lost_after_ns)
             && recovery.awaits.replace(warning) != awaits
         {
-            self.outbox.push(Action::Warn(warning));
+            self.outbox.push(Action::Say(warning));
         }
     }
 

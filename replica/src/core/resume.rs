@@ -14,7 +14,7 @@ use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
 use serde::{Deserialize, Serialize};
 
 use super::plant::Plant;
-use super::{Action, Electorate, News, Replica, Role, Warning};
+use super::{Action, Electorate, News, Replica, Role};
 use crate::machine::StateMachine;
 use crate::wire::batch;
 
@@ -109,7 +109,7 @@ impl<M: StateMachine> Replica<M> {
 
     /// Ends a round of reports. Resumes voting if it is this replica's turn; otherwise returns what the group waits for, if anything.
     /// The members `between` views have intact logs, although older versions send no report.
-    pub(super) fn try_resume(&mut self, mut survey: Survey, between: ReplicaSet) -> Option<Warning> {
+    pub(super) fn try_resume(&mut self, mut survey: Survey, between: ReplicaSet) -> Option<News> {
         let (me, own) = (self.config.me, self.log_report());
         survey.add(me, own);
         let voters = survey.voters().difference(self.fenced());
@@ -119,11 +119,11 @@ impl<M: StateMachine> Replica<M> {
         }
         let missing = others.difference(survey.reported());
         if !missing.is_empty() && !self.planted(Plant::S5) {
-            return Some(Warning::AwaitsLogs { members: missing });
+            return Some(News::AwaitsLogs { members: missing });
         }
         let (next, log) = survey.best(others)?;
         if log.state == LogState::Incomplete {
-            return Some(Warning::AwaitsOperator { members: others });
+            return Some(News::AwaitsOperator { members: others });
         }
         // L12: a restart derives the lease grant from the last normal view, so that changes only after the grant has expired.
         if next == me && self.may_vote() {
@@ -156,7 +156,7 @@ impl<M: StateMachine> Replica<M> {
         if matches!(self.role, Role::Recovering(_)) && self.pasts.own.log_state() == LogState::Incomplete {
             self.pasts.own.accept_loss(last_op);
             self.save_past();
-            self.outbox.push(Action::Warn(Warning::LossAccepted { last_op }));
+            self.outbox.push(Action::Say(News::LossAccepted { last_op }));
         }
     }
 }

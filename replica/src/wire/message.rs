@@ -18,7 +18,7 @@
 //! | 13 | who votes, and where members are | 22 bytes | address and port of each |
 //! | 14 | row of reads | 24 bytes | client requests, then zeros: room for the answer |
 //! | 15 | a kernel's answer to all of them | 32 bytes | of each reply its first 8 bytes and the result |
-//! | 40, 41 | recovery request and response, parsed in `wire::recovery` | 128 bytes | |
+//! | 16, 17 | recovery request and response, parsed in `wire::recovery` | 128 bytes | |
 //!
 //! Anybody can send a datagram, so parsing is strict: every byte is accounted for, reserved bytes are zero,
 //! and whatever does not fit is a [`MessageError`] that says what was wrong. Nothing here allocates.

@@ -60,11 +60,11 @@ pub(crate) trait Datagram: Serialize + DeserializeOwned {
 }
 
 impl Datagram for Request {
-    const TAG: u8 = 40;
+    const TAG: u8 = 16;
 }
 
 impl Datagram for Response {
-    const TAG: u8 = 41;
+    const TAG: u8 = 17;
 }
 
 #[cfg(test)]

@@ -59,7 +59,7 @@ impl Group {
                     Action::OpenGate { last_op, .. } => {
                         self.started_with = self.started_with.or(Some(last_op.0))
                     }
-                    Action::Warn(_) | Action::Fatal(_) => self.events.push(action),
+                    Action::Say(_) | Action::Fatal(_) => self.events.push(action),
                     _ => {}
                 }
             }
@@ -117,7 +117,7 @@ fn the_group_waits_for_the_member_that_may_hold_the_tail() {
         let mut group = Group::new(&[(Intact, 5), (state, 3), (Intact, 1)], 0);
         group.down = ReplicaSet::EMPTY.with(id(0));
         assert_eq!(group.run(10_000), None);
-        assert!(group.events.contains(&Action::Warn(Warning::AwaitsLogs { members: group.down })));
+        assert!(group.events.contains(&Action::Say(News::AwaitsLogs { members: group.down })));
         group.down = ReplicaSet::EMPTY;
         assert_eq!(group.run(60_000), Some(5));
     }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use tracing::field::{DisplayValue, display};
 
-use crate::core::{About, Departure, News};
+use crate::core::{About, News};
 
 /// The same words are not said again before this.
 const PAUSE: Duration = Duration::from_secs(60);
@@ -97,8 +97,7 @@ impl Events {
 
     /// All is well. A view that changes is news each time.
     pub fn news(&mut self, news: News) {
-        if matches!(news, News::Leaves { why: Departure::Alone, .. }) {
-            // Nobody is served.
+        if news.is_warning() {
             return self.warn_anew(news.about(), &news.to_string(), 0);
         }
         let Fields { view, member, op, address } = news.about().into();

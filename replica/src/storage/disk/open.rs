@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use electrode::types::{OpNumber, View};
+use electrode::types::OpNumber;
 
 use super::handle::{DiskStorage, Stepper};
 use super::journal::Journal;
@@ -19,7 +19,7 @@ use crate::storage::{Durability, Empty, Opened, Persisted, Salvaged, StorageErro
 pub(in crate::storage) struct Found {
     /// `None`: no segment can be used.
     replayed: Option<Replayed>,
-    /// A readable snapshot file that reaches further than the damaged log, and takes its place.
+    /// A readable snapshot file that reaches further than the damaged log, and is installed on top of it.
     orphan: Option<(OpNumber, Bytes)>,
     pub(in crate::storage) state: LogState,
     pub(in crate::storage) warnings: Vec<String>,
@@ -73,12 +73,13 @@ impl Found {
         let end = orphan.as_ref().map_or(end, |(op, _)| *op);
         let warning =
             format!("{damage}; everything up to op {end} can be read, and nothing of what came later");
-        let replayed = prefix.filter(|_| orphan.is_none());
-        Ok(Self { replayed, orphan, state: LogState::Incomplete, warnings: vec![warning] })
+        Ok(Self { replayed: prefix, orphan, state: LogState::Incomplete, warnings: vec![warning] })
     }
 
     pub(in crate::storage) fn into_log(self) -> Salvaged {
-        let Some(replayed) = self.replayed else { return (self.orphan, Vec::new()) };
+        let Some(replayed) = self.replayed.filter(|_| self.orphan.is_none()) else {
+            return (self.orphan, Vec::new());
+        };
         (replayed.snapshot(), replayed.ledger.into_spans().into_iter().map(|(entry, _)| entry).collect())
     }
 }
@@ -131,16 +132,18 @@ pub(in crate::storage) fn open(
     let numbers = Numbers::after(
         list(&*files)?.iter().filter_map(|name| snapshot_file::number(name)).max().unwrap_or(0),
     );
-    let (mut journal, log) = Journal::resume(Arc::clone(&files), owner, numbers.clone(), replayed, options)?;
+    let (mut journal, mut log) =
+        Journal::resume(Arc::clone(&files), owner, numbers.clone(), replayed, options)?;
     // D11: only now is the record that refers to the current snapshot known to be durable.
     remove_matching(&*files, |name| {
         snapshot_file::number(name).is_some_and(|number| Some(number) != current)
     })?;
     if orphan.is_some() {
-        journal.install(View(0), OpNumber(0), orphan.clone(), &[])?;
+        let first = journal.end().segment;
+        journal.install(installed, OpNumber(0), orphan.clone(), &[])?;
         journal.commit()?;
-        syncer::sync_segments(&*files, 1, journal.end().segment)?;
-        snapshot = orphan;
+        syncer::sync_segments(&*files, first, journal.end().segment)?;
+        (snapshot, log) = (orphan, Vec::new());
     }
 
     // After the log, so that an interrupted first start can be repeated.
