@@ -159,9 +159,9 @@ impl World {
     pub(super) fn take_kernel_log(&mut self, node: usize, kernel: &Kernel) {
         let Self { nodes, rng, plants, .. } = self;
         let machine = &mut nodes[node];
-        let disk = &mut machine.disk;
+        let (disk, lost_power) = (&mut machine.disk, std::mem::take(&mut machine.lost_power));
         let Some((_, last_normal_view)) = disk.state else { return };
-        let left = if std::mem::take(&mut machine.lost_power) {
+        let left = if lost_power {
             if rng.bool() {
                 // Some of the files cannot be read, and so none count.
                 disk.snapshot = None;
