@@ -21,9 +21,9 @@ fn main() {
             .build_and_generate(out.join(skeleton));
         if let Err(error) = result {
             panic!(
-                "cannot compile {source}: {error:?}\n\
-                 The kernel programs need clang (apt-get install clang libelf-dev zlib1g-dev pkg-config make).\n\
-                 Without them build with --no-default-features: kernel UDP only."
+                "cannot compile {source}: {error:?}\nThe eBPF programs need clang (apt-get install clang \
+                 libelf-dev zlib1g-dev pkg-config make).\nTo build with UDP sockets only, use \
+                 --no-default-features."
             );
         }
     }

@@ -44,12 +44,12 @@ pub struct Seen {
 pub fn run(fabric: Result<Fabric, FabricError>, out: &mut dyn Write) -> Result<(), Box<dyn Error>> {
     let endpoints = match &fabric {
         Ok(fabric) => {
-            writeln!(out, "{MEMBERS} virtual hosts, each in a network namespace of its own")?;
+            writeln!(out, "{MEMBERS} virtual hosts, each in its own network namespace")?;
             on_hosts(fabric)?
         }
         Err(reason) => {
-            writeln!(out, "no virtual hosts: {reason}")?;
-            writeln!(out, "{MEMBERS} ports of this host instead")?;
+            writeln!(out, "cannot create virtual hosts: {reason}")?;
+            writeln!(out, "using {MEMBERS} ports of this host instead")?;
             on_loopback()?
         }
     };
@@ -60,7 +60,7 @@ pub fn run(fabric: Result<Fabric, FabricError>, out: &mut dyn Write) -> Result<(
     }
     let seen = one_round(endpoints, out)?;
     if seen.quorums != 1 || seen.logged.len() != MEMBERS - 1 {
-        return Err(format!("expected one event and three holders: {seen:?}").into());
+        return Err(format!("expected one quorum event and three peers with the op: {seen:?}").into());
     }
     Ok(())
 }
@@ -117,7 +117,7 @@ fn one_round(mut endpoints: Vec<Endpoint>, out: &mut dyn Write) -> Result<Seen, 
     let mut idle_turns = 0;
     while idle_turns < 100 {
         if since.elapsed() > PATIENCE {
-            return Err(format!("not done after {PATIENCE:?}: {seen:?}").into());
+            return Err(format!("timed out after {PATIENCE:?}: {seen:?}").into());
         }
         for (i, endpoint) in endpoints.iter_mut().enumerate() {
             endpoint.elec_poll_message(64, &mut |event| match event {

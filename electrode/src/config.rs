@@ -61,7 +61,9 @@ impl std::str::FromStr for Backend {
         ]
         .into_iter()
         .find(|b| b.name() == s)
-        .ok_or_else(|| format!("unknown backend `{s}`; there are auto, ebpf, udp, udp-sendto, udp-multicast"))
+        .ok_or_else(|| {
+            format!("unknown backend `{s}`; expected one of auto, ebpf, udp, udp-sendto, udp-multicast")
+        })
     }
 }
 
@@ -100,7 +102,7 @@ impl std::str::FromStr for Hook {
         [Self::Auto, Self::Xdp, Self::XdpGeneric, Self::Tc]
             .into_iter()
             .find(|h| h.name() == s)
-            .ok_or_else(|| format!("unknown hook `{s}`; there are auto, xdp, xdp-generic, tc"))
+            .ok_or_else(|| format!("unknown hook `{s}`; expected one of auto, xdp, xdp-generic, tc"))
     }
 }
 
@@ -288,11 +290,15 @@ impl EndpointConfig {
             return bad(format!("{n} members; a group has 1 to {}", abi::MEMBERS_MAX));
         }
         if self.me.index() >= n {
-            return bad(format!("member {} of {n}; indices go from 0 to {}", self.me, n - 1));
+            return bad(format!(
+                "member {} of {n} is out of range; valid indices are 0 to {}",
+                self.me,
+                n - 1
+            ));
         }
         for (i, addr) in self.members.iter().enumerate() {
             if addr.is_ipv4() != self.members[0].is_ipv4() {
-                return bad(format!("member {i} ({addr}) has another address family than member 0"));
+                return bad(format!("member {i} ({addr}) has a different address family from member 0"));
             }
             if let Err(why) = reachable(addr) {
                 return bad(format!("member {i}: {why}"));
@@ -302,7 +308,7 @@ impl EndpointConfig {
             }
         }
         if self.incarnation == 0 {
-            return bad("incarnation 0 means unknown; count from 1".into());
+            return bad("incarnation 0 is reserved; incarnations start at 1".into());
         }
         if !self.log_slots.is_power_of_two() || self.log_slots > 1 << 20 {
             return bad(format!("log_slots {} is not a power of two up to 2^20", self.log_slots));
@@ -318,7 +324,7 @@ impl EndpointConfig {
             [("payload_bytes_max", self.payload_bytes_max), ("slot_payload_bytes", self.slot_payload_bytes)]
         {
             if let Some(bytes) = bytes.filter(|bytes| *bytes > room) {
-                return bad(format!("{name} {bytes} exceeds the {room} bytes that an MTU of 9000 holds"));
+                return bad(format!("{name} {bytes} exceeds the {room} bytes that fit an MTU of 9000"));
             }
         }
         Ok(())
@@ -339,14 +345,14 @@ impl EndpointConfig {
 /// Whether others can reach a replica under this address; otherwise why not, and what to write instead.
 pub fn reachable(addr: &SocketAddr) -> std::result::Result<(), String> {
     let not = |what: &str, instead: &str| {
-        Err(format!("{addr} is not an address that others can reach, for it is {what}: write {instead}"))
+        Err(format!("other members cannot reach {addr}, because it is {what}: use {instead}"))
     };
     const UNICAST: &str = "the unicast address of the replica's interface";
     if addr.port() == 0 {
-        return not("without a port", "one that is not 0");
+        return not("missing a port", "a non-zero port");
     }
     if addr.ip().is_unspecified() {
-        return not("every address of whoever reads it", UNICAST);
+        return not("the wildcard address", UNICAST);
     }
     if addr.ip().is_multicast() {
         return not("a multicast address", UNICAST);
@@ -354,7 +360,7 @@ pub fn reachable(addr: &SocketAddr) -> std::result::Result<(), String> {
     match addr {
         SocketAddr::V4(v4) if v4.ip().is_broadcast() => not("the broadcast address", UNICAST),
         SocketAddr::V6(v6) => match v6.ip().to_ipv4_mapped() {
-            Some(ip) => not("an IPv4 address in IPv6's clothes", &format!("{ip}:{}", v6.port())),
+            Some(ip) => not("an IPv4-mapped IPv6 address", &format!("{ip}:{}", v6.port())),
             None if v6.ip().is_unicast_link_local() && v6.scope_id() == 0 => {
                 not("link-local without an interface", "a global or unique local address (fd00::/8)")
             }
@@ -389,12 +395,12 @@ mod tests {
         assert!(refusal(&config(&["10.0.0.1:1", "10.0.0.1:1"])).contains("share"));
         assert!(refusal(&config(&["0.0.0.0:1"])).contains("reach"));
         for (addr, instead) in [
-            ("10.0.0.1:0", "not 0"),
+            ("10.0.0.1:0", "a non-zero port"),
             ("[::]:1", "unicast"),
             ("224.0.0.1:1", "unicast"),
             ("[ff02::1]:1", "unicast"),
             ("255.255.255.255:1", "unicast"),
-            ("[::ffff:10.0.0.1]:7", "write 10.0.0.1:7"),
+            ("[::ffff:10.0.0.1]:7", "use 10.0.0.1:7"),
             ("[fe80::1]:1", "fd00::/8"),
         ] {
             let said = refusal(&config(&[addr]));

@@ -19,7 +19,7 @@ pub enum Error {
         source: io::Error,
     },
     /// No interface carries the endpoint's address, or the named one does not exist.
-    #[error("no interface for {addr}{}: {reason}; name one of `ip -brief address` with `interface`", name.as_deref().map(|n| format!(" named {n}")).unwrap_or_default())]
+    #[error("no interface for {addr}{}: {reason}; set `interface` to a name from `ip -brief address`", name.as_deref().map(|n| format!(" named {n}")).unwrap_or_default())]
     Interface {
         /// The endpoint's address.
         addr: IpAddr,
@@ -48,7 +48,8 @@ pub enum Error {
     },
     /// The message does not fit; nothing was sent.
     #[error(
-        "message of {bytes} bytes exceeds {max}: split it, or raise `payload_bytes_max` (an MTU of 1500 holds 1392 over IPv4, 1372 over IPv6; one of 9000 holds 7500 more)"
+        "message of {bytes} bytes exceeds {max}: split it, or raise `payload_bytes_max` (an MTU of 1500 \
+         allows 1392 over IPv4 and 1372 over IPv6; an MTU of 9000 allows 7500 more)"
     )]
     TooLarge {
         /// Size of the payload.
@@ -77,7 +78,7 @@ pub enum Error {
         reason: &'static str,
     },
     /// The caller did not keep what is to outlive the process, so nothing of it is acknowledged. The gate is frozen.
-    #[error("what was logged was not kept, and is not acknowledged: stop this replica")]
+    #[error("logged entries were not persisted and are not acknowledged: stop this replica")]
     NotKept,
     /// A system call failed.
     #[error("{what}: {source}")]
@@ -92,14 +93,15 @@ pub enum Error {
 fn bind_hint(source: &io::Error) -> &'static str {
     match source.kind() {
         io::ErrorKind::PermissionDenied => {
-            "ports below 1024 (net.ipv4.ip_unprivileged_port_start) take CAP_NET_BIND_SERVICE, which a replica has given \
-             up by then even if root started it: choose another port"
+            "ports below 1024 (net.ipv4.ip_unprivileged_port_start) need CAP_NET_BIND_SERVICE, which a \
+             replica drops before it binds, even as root: choose another port"
         }
         io::ErrorKind::AddrInUse => "is another replica running there?",
         io::ErrorKind::AddrNotAvailable => {
-            "the address is not on this host, or it is an IPv6 address that another host has as well (`ip address` says dadfailed)"
+            "the address is not on this host, or it is a duplicate IPv6 address (`ip address` shows \
+             dadfailed)"
         }
-        _ => "is another replica running there, or the address not on this host?",
+        _ => "check that the address is on this host and that no other replica uses it",
     }
 }
 

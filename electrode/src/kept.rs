@@ -50,11 +50,11 @@ pub fn list() -> Result<Vec<KeptLog>> {
         Err(e) if matches!(e.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied) => {
             return Ok(Vec::new());
         }
-        entries => entries.map_err(Error::io("listing the kept logs"))?,
+        entries => entries.map_err(Error::io("listing the pinned logs"))?,
     };
     let mut logs = Vec::new();
     for entry in entries {
-        let path = entry.map_err(Error::io("listing the kept logs"))?.path();
+        let path = entry.map_err(Error::io("listing the pinned logs"))?.path();
         #[cfg(feature = "ebpf")]
         let in_use = crate::backend::ebpf::kept::is_in_use(&path);
         #[cfg(not(feature = "ebpf"))]

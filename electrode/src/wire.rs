@@ -221,16 +221,16 @@ impl Header {
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Error)]
 pub enum WireError {
     /// Shorter than a header.
-    #[error("{bytes} bytes do not hold a header of {}", abi::HEADER_BYTES)]
+    #[error("{bytes} bytes are too short for a header of {}", abi::HEADER_BYTES)]
     TooShort {
         /// What arrived.
         bytes: usize,
     },
     /// Not this protocol.
-    #[error("magic {0:#010x} is not ours")]
+    #[error("unknown magic number {0:#010x}")]
     Magic(u32),
     /// Another version of this protocol.
-    #[error("wire version {0}, this is {ours}", ours = abi::VERSION)]
+    #[error("unsupported wire version {0}, expected {ours}", ours = abi::VERSION)]
     Version(u8),
     /// A kind that this version does not know.
     #[error("unknown kind {0}")]
@@ -239,7 +239,7 @@ pub enum WireError {
     #[error("unknown flags {0:#04x}")]
     Flags(u8),
     /// Header and datagram disagree about the payload.
-    #[error("header promises {declared} payload bytes, {actual} follow")]
+    #[error("header declares {declared} payload bytes, but {actual} follow")]
     Length {
         /// What the header says.
         declared: u16,
@@ -247,10 +247,10 @@ pub enum WireError {
         actual: usize,
     },
     /// Only Prepares and Messages carry anything.
-    #[error("a {0:?} has no payload")]
+    #[error("a {0:?} must not have a payload")]
     UnexpectedPayload(Kind),
     /// A Prepare without ops, or backwards.
-    #[error("ops {first}..={last} are no batch")]
+    #[error("ops {first}..={last} are not a valid batch")]
     Batch {
         /// `first` of the header.
         first: OpNumber,
@@ -258,7 +258,7 @@ pub enum WireError {
         last: OpNumber,
     },
     /// More than a tagged word holds.
-    #[error("op {0} does not fit {bits} bits", bits = abi::OP_BITS)]
+    #[error("op {0} does not fit in {bits} bits", bits = abi::OP_BITS)]
     OpTooLarge(OpNumber),
 }
 

@@ -158,7 +158,11 @@ impl<A: App> Typed<A> {
             return A::upgrade_command(version, bytes);
         }
         let command = unpack(&mut bytes)?;
-        if bytes.is_empty() { Ok(command) } else { Err(RestoreError::Unreadable("bytes follow it".into())) }
+        if bytes.is_empty() {
+            Ok(command)
+        } else {
+            Err(RestoreError::Unreadable("trailing bytes after the value".into()))
+        }
     }
 }
 

@@ -228,7 +228,7 @@ pub enum RestoreError {
     )]
     Version(u32),
     /// It is not what was written.
-    #[error("it cannot be read: {0}")]
+    #[error("decoding failed: {0}")]
     Unreadable(String),
 }
 

@@ -53,7 +53,7 @@ const TIME_MS: u64 = 1_700_000_000_000;
 /// stored, and a `HashMap` or `HashSet` is stored in another order each time: take a `BTreeMap` or `BTreeSet`.
 #[track_caller]
 pub fn same<A: App>(commands: impl IntoIterator<Item = A::Command>) {
-    let encode = |command| Typed::<A>::encode_command(&command).expect("a command can be written");
+    let encode = |command| Typed::<A>::encode_command(&command).expect("cannot encode a command");
     let commands: Vec<Vec<u8>> = commands.into_iter().map(encode).collect();
     // It stays where it is until the copy is done, so nothing of that has the same address.
     let mut state = Typed(A::default());
@@ -82,7 +82,7 @@ pub fn repeats<A: App>(
         .into_iter()
         .map(|query| {
             let mut bytes = Vec::new();
-            pack(&query, &mut bytes).expect("a query can be written");
+            pack(&query, &mut bytes).expect("cannot encode a query");
             bytes
         })
         .collect();
@@ -93,7 +93,7 @@ pub fn repeats<A: App>(
         (state.ground(query).map(Ground::rests), answer)
     };
     for (number, command) in (1..).zip(commands) {
-        let command = Typed::<A>::encode_command(&command).expect("a command can be written");
+        let command = Typed::<A>::encode_command(&command).expect("cannot encode a command");
         let before: Vec<_> = queries.iter().map(|query| ask(&state, query)).collect();
         let mut changes = Changes::default();
         state.changes(&command, &mut changes);
@@ -106,7 +106,8 @@ pub fn repeats<A: App>(
             let (_, now) = ask(&state, query);
             assert!(
                 !rests.is_some_and(stays) || now == answer,
-                "command {number} changes the answer to {} from {} to {}, and names nothing that it rests on",
+                "command {number} changes the response to {} from {} to {}, but does not invalidate its \
+                 cache key",
                 readable(query),
                 readable(&answer),
                 readable(&now)
@@ -125,14 +126,14 @@ fn compare<A: App>(commands: &[Vec<u8>], outcomes: &[Outcome]) {
         let again = apply(&mut copy, number, command);
         assert!(
             first.answer == again.answer,
-            "command {number} is answered with {}, and on a copy of the state with {}",
+            "command {number} is not deterministic: it returns {}, but {} on a copy of the state",
             readable(&first.answer),
             readable(&again.answer)
         );
         assert!(
             first.state == again.state,
-            "command {number} makes another state of a copy. A HashMap or HashSet in it does, for its order is another one \
-             in each copy: take a BTreeMap or BTreeSet"
+            "command {number} produces a different state on a copy. If the state contains a HashMap or \
+             HashSet, whose order differs between copies, use a BTreeMap or BTreeSet"
         );
     }
 }
@@ -149,7 +150,7 @@ fn apply_with_snapshots<A: App>(state: &mut Typed<A>, number: usize, command: &[
          mutable state through Arc<RwLock<_>>, Arc<Mutex<_>> or atomics"
     );
     if let Err(error) = unpack::<A>(&mut &stored(state, number)[..]) {
-        panic!("the state after command {number} is stored and cannot be restored: {error}");
+        panic!("the snapshot after command {number} cannot be restored: {error}");
     }
     outcome
 }
@@ -166,7 +167,7 @@ fn apply<A: App>(state: &mut Typed<A>, number: usize, command: &[u8]) -> Outcome
     let op = number as u64;
     let mut answer = Vec::new();
     if let Err(halt) = state.apply(command, At::new(op, TIME_MS + op), &mut answer) {
-        panic!("command {number} cannot be read once it is written: {halt}");
+        panic!("command {number} cannot be decoded after encoding: {halt}");
     }
     Outcome { answer, state: Chain::default().bytes(&stored(state, number)).value() }
 }
@@ -175,7 +176,7 @@ fn apply<A: App>(state: &mut Typed<A>, number: usize, command: &[u8]) -> Outcome
 fn stored<A: App>(state: &Typed<A>, number: usize) -> Vec<u8> {
     let mut bytes = Vec::new();
     if let Err(error) = pack(&state.0, &mut bytes) {
-        panic!("the state cannot be stored at command {number}: {error}");
+        panic!("the state cannot be encoded at command {number}: {error}");
     }
     bytes
 }
@@ -184,7 +185,7 @@ fn stored<A: App>(state: &Typed<A>, number: usize) -> Vec<u8> {
 fn restored<A: App>(state: &Typed<A>, number: usize) -> Typed<A> {
     match unpack(&mut &stored(&state.clone(), number)[..]) {
         Ok(state) => Typed(state),
-        Err(error) => panic!("the state before command {number} is stored and cannot be restored: {error}"),
+        Err(error) => panic!("the snapshot before command {number} cannot be restored: {error}"),
     }
 }
 
@@ -259,13 +260,13 @@ mod tests {
     #[test]
     fn the_order_of_a_hash_map_is_found() {
         let complaint = complaint(4, Command::First);
-        assert!(complaint.starts_with("command 5 is answered with "), "{complaint}");
+        assert!(complaint.starts_with("command 5 is not deterministic: it returns "), "{complaint}");
     }
 
     #[test]
     fn a_clock_in_the_state_is_found() {
         let complaint = complaint(7, Command::Time);
-        assert!(complaint.starts_with("command 8 makes another state"), "{complaint}");
+        assert!(complaint.starts_with("command 8 produces a different state"), "{complaint}");
     }
 
     #[test]
@@ -273,7 +274,7 @@ mod tests {
         let commands = [Command::Count, Command::Count, Command::Count];
         let panic = catch_unwind(|| same::<Numbers>(commands)).unwrap_err();
         let complaint = panic.downcast_ref::<String>().expect("it names the command");
-        assert_eq!(complaint, "command 3 is answered with 3, and on a copy of the state with 1");
+        assert_eq!(complaint, "command 3 is not deterministic: it returns 3, but 1 on a copy of the state");
     }
     /// Counts by name; `named`: and says of which.
     #[derive(Clone, Default, Serialize, Deserialize)]
@@ -307,6 +308,6 @@ mod tests {
         repeats::<Counts<true>>(names(), names());
         let panic = catch_unwind(|| repeats::<Counts<false>>(names(), names())).unwrap_err();
         let complaint = panic.downcast_ref::<String>().expect("it names the command");
-        assert!(complaint.starts_with("command 1 changes the answer to \"a\" from 0 to 1"), "{complaint}");
+        assert!(complaint.starts_with("command 1 changes the response to \"a\" from 0 to 1"), "{complaint}");
     }
 }

@@ -74,7 +74,7 @@ impl Group {
     /// Everybody's turn. On hosts of their own members would wait here, not look.
     fn step(&mut self) -> Result {
         if self.since.elapsed() > PATIENCE {
-            return Err(format!("not done after {PATIENCE:?}").into());
+            return Err(format!("timed out after {PATIENCE:?}").into());
         }
         self.replicas.iter_mut().flatten().try_for_each(|replica| replica.step(Duration::ZERO))
     }

@@ -49,7 +49,7 @@ pub fn run(
     out: &mut dyn Write,
 ) -> Result<Outcome> {
     if let Err(reason) = &fabric {
-        writeln!(out, "no virtual hosts: {reason}")?;
+        writeln!(out, "cannot create virtual hosts: {reason}")?;
     }
     let mut group = Group::found(fabric.ok(), MEMBERS, seed, loss)?;
     writeln!(out, "{MEMBERS} members, backend {}", group.backend())?;
@@ -58,13 +58,13 @@ pub fn run(
             group.write()?;
         }
         let leader = group.leader()?;
-        write!(out, "{:3} lines are safe; member {leader} leads and is killed, ", group.acknowledged.len())?;
+        write!(out, "{:3} lines committed; killed the leader, member {leader}; ", group.acknowledged.len())?;
         group.kill_with_lines_on_their_way(leader)?;
         if kill % 2 == 0 {
             group.write()?;
             writeln!(out, "member {} takes over", group.leader()?)?;
         } else {
-            writeln!(out, "and is back without its log before anybody noticed")?;
+            writeln!(out, "it restarts without its log before the others notice")?;
         }
         group.bring_back(leader)?;
     }

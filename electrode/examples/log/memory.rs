@@ -21,7 +21,10 @@ impl Memory {
     /// For the very first life. Where there was one before, its promises would be forgotten: that is refused.
     pub fn found(path: &Path) -> io::Result<Self> {
         if path.exists() {
-            return Err(io::Error::new(io::ErrorKind::AlreadyExists, "this member has lived before"));
+            return Err(io::Error::new(
+                io::ErrorKind::AlreadyExists,
+                "this member ID has already been started",
+            ));
         }
         let memory = Self { path: path.into(), life: 1, view: View(0) };
         memory.save()?;

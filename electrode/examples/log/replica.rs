@@ -118,7 +118,9 @@ impl Replica {
     /// Leader: a new line. It is acknowledged once [`Replica::commit`] has reached it in the same view.
     pub fn append(&mut self, line: &str) -> Result<OpNumber> {
         if line.len() > LINE_BYTES_MAX {
-            return Err(format!("a line of {} bytes: at most {LINE_BYTES_MAX}", line.len()).into());
+            return Err(
+                format!("a line of {} bytes exceeds the limit of {LINE_BYTES_MAX}", line.len()).into()
+            );
         }
         self.log.push(line.into());
         let op = self.last_op();

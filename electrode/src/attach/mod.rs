@@ -58,8 +58,8 @@ pub(crate) fn xdp(program: BorrowedFd<'_>, ifindex: u32, generic: bool) -> Resul
     link::xdp(program, ifindex, generic).map(Attached::Link).map_err(|e| match e.raw_os_error() {
         Some(libc::EBUSY | libc::EEXIST) => Error::Kernel {
             what: "attach to XDP".into(),
-            reason: "another XDP program is on this interface and stays there".into(),
-            hint: "use --hook tc, which shares the interface".into(),
+            reason: "another XDP program is already attached to this interface".into(),
+            hint: "use --hook tc, which can share the interface".into(),
         },
         _ => failed(if generic { "attach to generic XDP" } else { "attach to native XDP" }, &e),
     })
@@ -67,9 +67,9 @@ pub(crate) fn xdp(program: BorrowedFd<'_>, ifindex: u32, generic: bool) -> Resul
 
 fn failed(what: &str, error: &std::io::Error) -> Error {
     let hint = match error.raw_os_error() {
-        Some(libc::EPERM) => "it needs CAP_NET_ADMIN and CAP_BPF: run as root",
-        Some(libc::EOPNOTSUPP) => "this driver has no such hook: use --hook tc",
-        _ => "`elecctl doctor` tells what this interface can do",
+        Some(libc::EPERM) => "attaching needs CAP_NET_ADMIN and CAP_BPF: run as root",
+        Some(libc::EOPNOTSUPP) => "the driver does not support this hook: use --hook tc",
+        _ => "`elecctl doctor` shows what this interface supports",
     };
     Error::Kernel { what: what.into(), reason: error.to_string(), hint: hint.into() }
 }

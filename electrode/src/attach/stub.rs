@@ -24,7 +24,7 @@ pub fn attach_pass_stub(interface: &str) -> Result<PassStub> {
     let all = Interface::all()?;
     let index = all.iter().find(|i| i.name == interface).map(|i| i.index).ok_or_else(|| {
         let names: Vec<_> = all.iter().map(|i| i.name.as_str()).collect();
-        Error::Config(format!("there is no interface {interface}; there are {}", names.join(", ")))
+        Error::Config(format!("there is no interface {interface}; available: {}", names.join(", ")))
     })?;
     let program = object::load_pass_stub()?;
     Ok(PassStub { _attached: super::xdp(program.as_fd(), index, false)? })

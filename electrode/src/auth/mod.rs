@@ -57,7 +57,7 @@ impl Key {
         let secret = Zeroizing::new(secret);
         if *secret == [0; SECRET_BYTES] {
             return Err(Error::Config(format!(
-                "the secret of key {id} is all zeros; make one from /dev/urandom"
+                "the secret of key {id} is all zeros; generate one from /dev/urandom"
             )));
         }
         Ok(Self { id, secret })
@@ -130,8 +130,8 @@ impl Keys {
     pub fn with(self, key: Key) -> Result<Self> {
         if key.slot() == self.sends.slot() {
             return Err(Error::Config(format!(
-                "keys {} and {} cannot be told apart: of two keys in use one has an even id and the other an \
-                 odd one; number them 1, 2, 3 ... as they come",
+                "keys {} and {} conflict: one active key must have an even ID and the other an odd ID; \
+                 number keys consecutively",
                 self.sends.id, key.id
             )));
         }

@@ -55,10 +55,10 @@ impl Endpoint {
     /// Why the kernel's fast path is not in use although it was opened, as far as can be seen from here. It takes a second or so
     /// to be noticed, and some packets of other members. It also reports a fast path that steadily drops members' packets.
     pub fn bypassed(&self) -> Option<&str> {
-        let lost = "broadcasts leave without meeting the program that copies them, and go out one by one: another program, or a \
-                    filter, takes them first";
-        let alone = "broadcasts go out one by one: no other member is reached by the interface of this replica's programs, or all are \
-                     by IPsec";
+        let lost = "broadcasts fall back to unicast: another TC program or filter takes them before the \
+             broadcast program runs";
+        let alone = "broadcasts fall back to unicast: every other member is reached through a different interface \
+             or through IPsec";
         let egress = || {
             let is_alone = self.bypass.alone >= LOOKS;
             self.carriers.are_lost().then_some(lost).or_else(|| is_alone.then_some(alone))
@@ -103,15 +103,16 @@ impl Endpoint {
         if is_bypassed && self.bypass.reason.is_none() {
             let comes_as = |at: usize| unfit[at] > self.bypass.unfit[at];
             let reason = if comes_as(0) {
-                "the members' frames are for another hardware address than that of this replica's interface, and the program leaves \
-                 them to the stack"
+                "frames from members are not addressed to the MAC address of this replica's interface, so \
+                 the ingress program passes them to the network stack"
             } else if comes_as(1) {
-                "the members' packets arrive joined, in fragments or without a checksum, and the program leaves them to the stack. If \
-                 the device's receive offload was switched on meanwhile, start this replica again"
+                "packets from members arrive coalesced (GRO), fragmented or without a checksum, so the \
+                 ingress program passes them to the network stack. If receive offload was enabled after \
+                 this replica started, restart it"
             } else {
-                "the members' packets arrive without meeting the program: another program in front of it ends the line, they come by \
-                 another interface (`ip route get` says which; beside a macvlan its parent answers unless arp_ignore is 1), or IPsec \
-                 encrypts them"
+                "packets from members bypass the ingress program: an earlier program ends the TC chain, \
+                 they arrive on another interface (see `ip route get`; the parent of a macvlan answers \
+                 ARP unless arp_ignore is 1), or IPsec encrypts them"
             };
             self.bypass.reason = Some(reason.into());
         }

@@ -6,8 +6,9 @@ use crate::abi::Verdict;
 const CAUSES: [(Verdict, &str); 2] = [
     (
         Verdict::DropChecksum,
-        "packets from members keep arriving with wrong UDP checksums and are dropped (drop_checksum). Check the links and the \
-         sender's offloads (`ethtool -k`): a leader of an earlier release needs TX checksum offload",
+        "packets from members keep arriving with wrong UDP checksums and are dropped (drop_checksum). \
+         Check the links and the sender's offloads (`ethtool -k`): a leader older than 0.1.2 needs TX \
+         checksum offload",
     ),
     (
         Verdict::DropAckFailed,

@@ -70,7 +70,7 @@ impl Gate<'_> {
             return Err(Error::Role { what: "opening the gate", needs: "be frozen", is });
         }
         if leader.index() >= endpoint.config.members.len() {
-            return Err(Error::Config(format!("leader {leader} is no member")));
+            return Err(Error::Config(format!("leader {leader} is not a member")));
         }
         // U9: an opening in the same view makes nothing new of what was heard in it before.
         let same_view = endpoint.epoch != Epoch(0) && (endpoint.view, endpoint.leader_id) == (view, leader);

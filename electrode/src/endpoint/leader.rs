@@ -101,7 +101,7 @@ impl Leader {
     pub fn obstacle(&self, round: &Round, window: u32) -> Option<&'static str> {
         let oldest = self.rounds.front()?;
         if (self.independent > 0) != round.independent {
-            return Some("independent and cumulative rounds do not mix while any is in flight");
+            return Some("independent and cumulative rounds cannot be in flight at the same time");
         }
         // L1: a slot is reused only when its round is over.
         let slot = |op: OpNumber| op.0 % u64::from(window);
@@ -114,7 +114,7 @@ impl Leader {
             return Some("the quorum window is full: wait for rounds to complete, or raise `quorum_window`");
         }
         let newest = self.rounds.back().map_or(OpNumber(0), |r| r.round.last);
-        (!round.independent && round.first <= newest).then_some("cumulative rounds come in order")
+        (!round.independent && round.first <= newest).then_some("cumulative rounds must start in order")
     }
 
     pub fn begin(&mut self, round: Round) {
@@ -329,7 +329,7 @@ mod tests {
         assert_eq!(leader.obstacle(&round(16, 1, false), 16), None);
         assert!(leader.obstacle(&round(17, 1, false), 16).unwrap().contains("window"));
         assert!(leader.obstacle(&round(1, 1, false), 16).unwrap().contains("order"));
-        assert!(leader.obstacle(&round(2, 1, true), 16).unwrap().contains("mix"));
+        assert!(leader.obstacle(&round(2, 1, true), 16).unwrap().contains("at the same time"));
     }
 
     #[test]

@@ -300,7 +300,8 @@ impl Endpoint {
     pub fn set_keys(&mut self, keys: &Keys) -> Result<()> {
         if self.config.keys.is_none() {
             return Err(Error::Config(
-                "keys for an endpoint that was opened without: give all members a key and start them again"
+                "cannot set keys on an endpoint that was opened without keys: give all members a key and \
+                 restart them"
                     .into(),
             ));
         }

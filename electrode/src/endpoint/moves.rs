@@ -18,7 +18,7 @@ impl Endpoint {
             || members.len() > before && !config.may_grow
             || config.addr() != self.config.addr()
         {
-            let reason = "an endpoint keeps its own address and all members, and gets more only with `may_grow`: open another one";
+            let reason = "an endpoint cannot change its own address or remove members, and adds members only with `may_grow`: open a new one";
             return Err(Error::Config(reason.into()));
         }
         // What is queued is for where they were.

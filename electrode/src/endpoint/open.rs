@@ -271,12 +271,12 @@ fn ebpf(
     let mut peers = config.peers().iter().map(|peer| config.members[peer.index()]);
     if let Some(local) = peers.find(|peer| is_local(config.addr(), *peer)) {
         return Err(unavailable(
-            format!("member {local} is on this host, whose own traffic meets no hook"),
-            "put members in network namespaces (paxos-demo cluster does), or use backend udp",
+            format!("member {local} is on this host, and local traffic bypasses the eBPF hooks"),
+            "put members in separate network namespaces (as `paxos-demo cluster` does), or use backend udp",
         ));
     }
     if !interface.ethernet {
-        let reason = format!("{} carries no Ethernet frames", interface.name);
+        let reason = format!("{} is not an Ethernet interface", interface.name);
         return Err(unavailable(reason, "use an Ethernet-like interface, or backend udp"));
     }
     if let Some(missing) = crate::probe::missing() {
@@ -284,7 +284,7 @@ fn ebpf(
     }
     if crate::clock::is_shifted() {
         return Err(unavailable(
-            "this process is in a time namespace whose clock is not that of the kernel's programs".into(),
+            "this process is in a time namespace, so its clock differs from that of the eBPF programs".into(),
             "start it in the host's time namespace, or use backend udp",
         ));
     }
@@ -330,7 +330,7 @@ pub(super) fn multicast_options(socket: &BatchSocket, addr: IpAddr, interface: &
             }
         }
     };
-    set().map_err(Error::io("multicast options of the socket"))
+    set().map_err(Error::io("setting the socket's multicast options"))
 }
 
 /// By its number, for the endpoint's address may stand on another one.
@@ -354,7 +354,7 @@ fn multicast_leaves_by(socket: &Socket, ifindex: u32) -> io::Result<()> {
 fn join_group(config: &EndpointConfig, interface: &Interface, unicast: &BatchSocket) -> Result<BatchSocket> {
     let own = config.addr();
     if interface.loopback {
-        return Err(Error::Config("udp-multicast needs members on hosts of their own".into()));
+        return Err(Error::Config("udp-multicast needs each member on a separate host".into()));
     }
     multicast_options(unicast, own.ip(), interface)?;
     let mut addr: SocketAddr = (multicast_group(own.ip()), own.port()).into();

@@ -19,7 +19,8 @@ pub(super) struct Paths {
 
 impl Paths {
     pub(super) fn open(config: &EndpointConfig) -> Result<Self> {
-        let mtu = PathMtu::from(config.addr().ip()).map_err(Error::io("a socket that asks for the MTU"))?;
+        let mtu =
+            PathMtu::from(config.addr().ip()).map_err(Error::io("opening a socket to query the path MTU"))?;
         let mut paths =
             Self { mtu: Some(mtu), payload_bytes: config.payload_room(1500), narrow: (ReplicaSet::EMPTY, 0) };
         paths.look(config);

@@ -107,7 +107,7 @@ impl Endpoint {
             return Err(Error::Round {
                 first: round.first.0,
                 last: round.last.0,
-                reason: "ops count from 1 and fit 48 bits",
+                reason: "op numbers start at 1 and must fit in 48 bits",
             });
         }
         Ok(())
@@ -171,7 +171,7 @@ impl Endpoint {
     /// Sends the application's own message to a member.
     pub fn send_to_member(&mut self, to: ReplicaId, payload: &[u8]) -> Result<()> {
         let Some(addr) = self.config.members.get(to.index()).copied() else {
-            return Err(Error::Config(format!("{to} is no member")));
+            return Err(Error::Config(format!("{to} is not a member")));
         };
         self.send_message(addr, payload)
     }

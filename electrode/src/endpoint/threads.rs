@@ -17,7 +17,7 @@ impl Endpoint {
     /// own, also between flushes; it sleeps otherwise.
     pub fn send_on_two_threads(&mut self, on: bool) -> Result<()> {
         self.flush()?;
-        self.socket.set_courier(on).map_err(Error::io("a second thread"))
+        self.socket.set_courier(on).map_err(Error::io("starting the TX thread"))
     }
 
     /// Before a flush, and before tags are made: a carrier's names whom it is for.

@@ -26,7 +26,7 @@ const BRIDGE_NETFILTER: [&str; 3] = [
 pub(super) fn check(config: &FabricConfig) -> Result<(), FabricError> {
     let wrong = |text: String| Err(FabricError::Config(text));
     if !(1..=FabricConfig::HOSTS_MAX).contains(&config.hosts) {
-        return wrong(format!("{} hosts: give 1 to {}", config.hosts, FabricConfig::HOSTS_MAX));
+        return wrong(format!("{} hosts: must be 1 to {}", config.hosts, FabricConfig::HOSTS_MAX));
     }
     // IPv6 is switched off by the kernel on links below its minimum.
     let mtu_min = match config.family {
@@ -35,12 +35,12 @@ pub(super) fn check(config: &FabricConfig) -> Result<(), FabricError> {
     };
     match config.mtu {
         Some(mtu) if !(mtu_min..=65535).contains(&mtu) => {
-            return wrong(format!("an mtu of {mtu}: give {mtu_min} to 65535"));
+            return wrong(format!("an MTU of {mtu}: must be {mtu_min} to 65535"));
         }
         _ => {}
     }
     match config.queues {
-        Some(queues) if !(1..=256).contains(&queues) => wrong(format!("{queues} queues: give 1 to 256")),
+        Some(queues) if !(1..=256).contains(&queues) => wrong(format!("{queues} queues: must be 1 to 256")),
         _ => Ok(()),
     }
 }

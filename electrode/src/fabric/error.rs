@@ -80,18 +80,21 @@ fn advice(errno: Option<i32>) -> &'static str {
     match errno {
         Some(libc::EMFILE | libc::ENFILE) => "Each host holds a file descriptor open: raise `ulimit -n`",
         Some(libc::ENOSPC | libc::EUSERS) => {
-            "Too many namespaces: see /proc/sys/user/max_net_namespaces, or end what holds others"
+            "Too many namespaces: raise /proc/sys/user/max_net_namespaces, or stop the processes that \
+             hold them"
         }
         Some(libc::ENOMEM | libc::ENOBUFS | libc::EAGAIN) => {
-            "The kernel is out of memory or tasks: ask for fewer hosts"
+            "The kernel is out of memory or tasks: use fewer hosts"
         }
         Some(libc::EINVAL) => "The kernel may lack network namespaces (CONFIG_NET_NS) or refuse this MTU",
         Some(libc::EROFS) => "/proc/sys is read-only here: remount it writable, or run with --privileged",
         Some(libc::EACCES | libc::EAFNOSUPPORT | libc::EADDRNOTAVAIL) => {
-            "IPv6 may be switched off on this kernel (ipv6.disable=1): try IPv4"
+            "IPv6 may be disabled on this kernel (ipv6.disable=1): try IPv4"
         }
-        Some(libc::ENOENT) => "Is /proc mounted, and does the process that held the namespace still live?",
-        _ => "`dmesg` may know more",
+        Some(libc::ENOENT) => {
+            "Check that /proc is mounted and that the process that held the namespace is still running"
+        }
+        _ => "See `dmesg` for details",
     }
 }
 
@@ -105,8 +108,8 @@ mod tests {
 
     #[test]
     fn a_missing_capability_says_what_to_run_as() {
-        let text = FabricError::kernel("make a network namespace", errno(libc::EPERM)).to_string();
-        assert!(text.contains("make a network namespace"), "{text}");
+        let text = FabricError::kernel("create a network namespace", errno(libc::EPERM)).to_string();
+        assert!(text.contains("create a network namespace"), "{text}");
         assert!(text.contains("run as root"), "{text}");
         assert!(text.contains("CAP_SYS_ADMIN"), "{text}");
     }
@@ -123,7 +126,7 @@ mod tests {
 
     #[test]
     fn other_errors_carry_the_cause_and_an_advice() {
-        let text = FabricError::kernel("make a network namespace", errno(libc::ENOSPC)).to_string();
+        let text = FabricError::kernel("create a network namespace", errno(libc::ENOSPC)).to_string();
         assert!(text.contains("max_net_namespaces"), "{text}");
         let text = FabricError::kernel("open x", errno(libc::EMFILE)).to_string();
         assert!(text.contains("ulimit -n") && text.contains("os error 24"), "{text}");

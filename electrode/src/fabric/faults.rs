@@ -98,7 +98,9 @@ impl Fabric {
     pub fn faults(&self) -> Result<Faults, FabricError> {
         let hosts = self.hosts.len();
         if hosts > FAULT_HOSTS_MAX {
-            return Err(FabricError::Config(format!("faults on {hosts} hosts: at most {FAULT_HOSTS_MAX}")));
+            return Err(FabricError::Config(format!(
+                "fault injection on {hosts} hosts: at most {FAULT_HOSTS_MAX} are supported"
+            )));
         }
         self.switch.run(|| Faults::prepare(hosts, self.config.mtu))?
     }
@@ -112,7 +114,7 @@ impl Faults {
         netlink.add_pair(HOLD, mtu)?;
         // A frame may leave its checksum to the device. What user space reads must have one.
         super::offload::set_tx_checksum(HOLD[0], false)
-            .map_err(|e| FabricError::kernel("have checksums filled in where frames are held", e))?;
+            .map_err(|e| FabricError::kernel("enable software checksums for delayed frames", e))?;
         let indices = HOLD.map(|name| netlink.index_of(name));
         let [hold_in, hold_out] = indices;
         let (hold_in, hold_out) = (hold_in?, hold_out?);
@@ -135,12 +137,12 @@ impl Faults {
     pub fn set(&self, from: usize, to: usize, faults: &LinkFaults) -> Result<(), FabricError> {
         if let Some(host) = [from, to].into_iter().find(|host| *host >= self.hosts) {
             let last = self.hosts - 1;
-            return Err(FabricError::Config(format!("there is no host {host}: they are 0 to {last}")));
+            return Err(FabricError::Config(format!("there is no host {host}: valid hosts are 0 to {last}")));
         }
         let wrong =
             [faults.loss, faults.duplication, faults.delay].into_iter().find(|p| !(0.0..=1.0).contains(p));
         if let Some(chance) = wrong {
-            return Err(FabricError::Config(format!("a chance of {chance}: give 0 to 1")));
+            return Err(FabricError::Config(format!("a probability of {chance}: must be 0 to 1")));
         }
         Ok(self.object.set_link(from, to, faults)?)
     }

@@ -259,7 +259,10 @@ impl Fabric {
         if i < self.hosts.len() {
             return Ok(());
         }
-        Err(FabricError::Config(format!("there is no host {i}: they are 0 to {}", self.hosts.len() - 1)))
+        Err(FabricError::Config(format!(
+            "there is no host {i}: valid hosts are 0 to {}",
+            self.hosts.len() - 1
+        )))
     }
 }
 

@@ -128,7 +128,10 @@ impl<'r> Netlink<'r> {
             .build();
         let changed = self.runtime.block_on(self.handle.link().change(change).execute());
         changed.map_err(|e| {
-            FabricError::kernel(format!("have link {index} take {datagrams} datagrams as one"), io_error(e))
+            FabricError::kernel(
+                format!("set the GSO limit of link {index} to {datagrams} segments"),
+                io_error(e),
+            )
         })
     }
 

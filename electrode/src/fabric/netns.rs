@@ -56,7 +56,7 @@ impl NetNs {
     pub(super) fn unshare_current_thread() -> Result<Self, FabricError> {
         // SAFETY: no pointers; changes nothing but the calling thread's network namespace.
         if unsafe { libc::unshare(libc::CLONE_NEWNET) } != 0 {
-            return Err(FabricError::kernel("make a network namespace", io::Error::last_os_error()));
+            return Err(FabricError::kernel("create a network namespace", io::Error::last_os_error()));
         }
         Self::current()
     }
@@ -92,7 +92,7 @@ impl NetNs {
 
     /// The namespace's inode number: `readlink /proc/<pid>/ns/net` shows it for the processes inside.
     pub fn inode(&self) -> Result<u64, FabricError> {
-        let describe = |e| FabricError::kernel("look at a network namespace", e);
+        let describe = |e| FabricError::kernel("inspect a network namespace", e);
         let file = File::from(self.file.try_clone().map_err(describe)?);
         Ok(file.metadata().map_err(describe)?.ino())
     }

@@ -73,7 +73,7 @@ pub struct Gate {
 /// Inode of this thread's network namespace, as `readlink /proc/PID/ns/net` shows it.
 pub fn network_namespace() -> Result<u64> {
     let namespace = std::fs::metadata("/proc/thread-self/ns/net");
-    Ok(namespace.map_err(Error::io("looking at /proc/thread-self/ns/net"))?.ino())
+    Ok(namespace.map_err(Error::io("inspecting /proc/thread-self/ns/net"))?.ino())
 }
 
 /// Endpoints whose programs are on hooks of this network namespace. Needs CAP_SYS_ADMIN and CAP_NET_ADMIN.

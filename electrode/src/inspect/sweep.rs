@@ -62,14 +62,16 @@ fn is_abandoned(hook: AttachedTo, owners: &Owners, gate: Option<&Gate>) -> std::
         return Err(format!("process {} ({}) owns it", process.pid, process.name));
     }
     if hook != AttachedTo::Clsact {
-        return Err("it goes with its link, which somebody still holds".into());
+        return Err("a process still holds its BPF link; it detaches when the link is closed".into());
     }
     let Some(gate) = gate else {
         return Err("another version of Electrode loaded it; use that version's elecctl".into());
     };
     // An owner that /proc does not show, in another PID namespace say, still renews its lease (F2).
     if gate.lease_ms.is_some_and(|left| left > 0) {
-        return Err("its lease has not run out: the owner may be alive where it cannot be seen".into());
+        return Err(
+            "its lease has not expired: the owner may still be running but not visible from here".into()
+        );
     }
     if owners.unreadable > 0 {
         return Err(format!(

@@ -201,7 +201,7 @@ pub fn build(
             out.extend(src.octets());
             out.extend(dst.octets());
         }
-        _ => panic!("{from} and {to} are not of one family"),
+        _ => panic!("{from} and {to} have different address families"),
     }
     push_udp(&mut out, from, to, payload, checksum);
     out

@@ -129,7 +129,7 @@ impl Interface {
             Some(name) => {
                 let Some(named) = all.iter().find(|i| i.name == name) else {
                     let names: Vec<_> = all.iter().map(|i| i.name.as_str()).collect();
-                    return Err(fail(format!("it does not exist; there are {}", names.join(", "))));
+                    return Err(fail(format!("it does not exist; available: {}", names.join(", "))));
                 };
                 if holders.is_empty() {
                     return Err(fail("no interface of this host has the address".into()));

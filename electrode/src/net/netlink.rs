@@ -60,7 +60,10 @@ impl<M: NetlinkSerializable + NetlinkDeserializable + Clone> Netlink<M> {
                 return Ok(answers);
             }
         }
-        Err(io::Error::new(io::ErrorKind::Interrupted, "the kernel's table changes all the time"))
+        Err(io::Error::new(
+            io::ErrorKind::Interrupted,
+            "the kernel's table kept changing during the netlink dump",
+        ))
     }
 
     /// `None`: the answers do not belong together, for something changed between them.

@@ -179,9 +179,9 @@ impl Watcher {
         // Subscribe before the first look, so that no change falls between.
         let events = Netlink::subscribe(NETLINK_ROUTE, groups).map_err(Error::io("netlink subscription"))?;
         let netlink = Netlink::open().map_err(Error::io("netlink socket"))?;
-        let policies = Policies::open().map_err(Error::io("reading the policies of IPsec"))?;
+        let policies = Policies::open().map_err(Error::io("reading the IPsec policies"))?;
         let mut table = Table { netlink, policies, ifindex, own, peers, via: Vec::new(), sink, at_xdp };
-        table.refresh().map_err(Error::io("reading the tables of links, routes and neighbours"))?;
+        table.refresh().map_err(Error::io("reading the link, route and neighbour tables"))?;
 
         let orders = Arc::new(Orders::new(ifindex)?);
         table.look_for_vlans(&orders);

@@ -124,7 +124,7 @@ impl BatchSocket {
         self.socket()
             .local_addr()?
             .as_socket()
-            .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "not an internet address"))
+            .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "not an IP address"))
     }
 
     /// What happened so far.

@@ -96,19 +96,19 @@ fn broadcast(signal: libc::c_int) -> Result<()> {
         if privileged.is_empty() && !patient {
             return Err(Error::Kernel {
                 what: "drop all capabilities".into(),
-                reason: "threads come and go faster than they can be looked at".into(),
-                hint: "drop them before such threads are started".into(),
+                reason: "threads start and exit faster than they can be inspected".into(),
+                hint: "drop capabilities before starting such threads".into(),
             });
         }
         for thread in &privileged {
             let stuck = |reason: &str| Error::Kernel {
                 what: "drop all capabilities".into(),
                 reason: format!("thread {} ({}) {reason}", thread.id, thread.name),
-                hint: "drop them before such threads are started".into(),
+                hint: "drop capabilities before starting such threads".into(),
             };
             if !patient {
-                let blocked = "blocks SIGRTMAX, by which it would be told";
-                return Err(stuck(if thread.blocks_signal { blocked } else { "does not answer" }));
+                let blocked = "blocks SIGRTMAX, the signal that tells it to drop its capabilities";
+                return Err(stuck(if thread.blocks_signal { blocked } else { "does not respond" }));
             }
             if asked.insert(thread.id) {
                 // SAFETY: numbers only. A thread that has ended meanwhile needs no telling.

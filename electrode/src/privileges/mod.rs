@@ -47,15 +47,19 @@ impl Capability {
 }
 
 /// Loading programs, making maps.
-pub const BPF: Capability =
-    Capability { name: "CAP_BPF", number: 39, purpose: "to load programs and make maps", in_sys_admin: true };
+pub const BPF: Capability = Capability {
+    name: "CAP_BPF",
+    number: 39,
+    purpose: "to load programs and create maps",
+    in_sys_admin: true,
+};
 
 /// Attaching programs.
 pub const NET_ADMIN: Capability = Capability {
     name: "CAP_NET_ADMIN",
     number: 12,
-    purpose: "to put programs on an interface and, with clsact, to take them off again (the guard keeps it); \
-              for socket buffers beyond the system's limit",
+    purpose: "to attach programs and, with clsact, to detach them (the guard process keeps this capability); \
+         to raise socket buffers above the system limit",
     in_sys_admin: false,
 };
 
@@ -63,8 +67,7 @@ pub const NET_ADMIN: Capability = Capability {
 pub const PERFMON: Capability = Capability {
     name: "CAP_PERFMON",
     number: 38,
-    purpose: "to have the verifier accept packet pointers that loops advance, which it refuses to others for \
-              fear of speculation",
+    purpose: "to advance packet pointers in loops, which the verifier otherwise rejects as a Spectre mitigation",
     in_sys_admin: true,
 };
 
@@ -91,7 +94,7 @@ fn needed_of(held: u64) -> u64 {
 /// If the kernel refuses, which it does to nobody who asks for less.
 pub fn keep_needed() -> Result<()> {
     let keep = thread::permitted().map(needed_of).and_then(limit_to);
-    keep.map_err(|errno| failed("give up the capabilities that are not needed", errno))
+    keep.map_err(|errno| failed("drop unneeded capabilities", errno))
 }
 
 /// Gives up all capabilities of all threads of this process, for good: the effective, permitted, inheritable and
@@ -113,7 +116,7 @@ fn failed(what: &str, errno: i32) -> Error {
     Error::Kernel {
         what: what.into(),
         reason: io::Error::from_raw_os_error(errno).to_string(),
-        hint: "a filter on system calls may be in the way: capset and prctl must be allowed".into(),
+        hint: "check that no seccomp filter blocks capset or prctl".into(),
     }
 }
 

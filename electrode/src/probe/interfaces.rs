@@ -57,14 +57,14 @@ impl InterfaceReport {
         let kind = match (&self.kind, self.ethernet) {
             (Some(kind), _) => kind.as_str(),
             (None, true) => "hardware",
-            (None, false) => "no Ethernet",
+            (None, false) => "not Ethernet",
         };
         let state = if self.up { "" } else { ", down" };
         let mut lines = vec![format!(
             "{} ({kind}, MTU {}{state}): hook {}: {}",
             self.name, self.mtu, self.hook, self.reason
         )];
-        lines.extend(self.programs.iter().map(|program| format!("  already there: {program}")));
+        lines.extend(self.programs.iter().map(|program| format!("  already attached: {program}")));
         lines
     }
 }
@@ -72,7 +72,7 @@ impl InterfaceReport {
 /// The choice of `auto` for the ingress program, and whether XDP is an alternative.
 fn choose_hook(interface: &Interface, native_xdp: Option<bool>) -> (&'static str, String) {
     if !interface.ethernet {
-        return ("none", "it carries no Ethernet frames, so that only sockets work here".into());
+        return ("none", "not an Ethernet interface, so only UDP sockets work here".into());
     }
     let name = &interface.name;
     if let Some(kind) = &interface.kind {
@@ -82,7 +82,7 @@ fn choose_hook(interface: &Interface, native_xdp: Option<bool>) -> (&'static str
         return ("tc", format!("{name} carries VLANs, whose tags XDP may not see"));
     }
     if let Some(taken) = interface.xdp.iter().find(|p| p.mode != XdpMode::Offloaded) {
-        return ("tc", format!("XDP is taken by program {}, which stays there", taken.id));
+        return ("tc", format!("the XDP hook is in use by program {}", taken.id));
     }
     match native_xdp {
         Some(true) => ("tc", "the default; `--hook xdp` selects native XDP, which can reset the NIC".into()),

@@ -56,31 +56,34 @@ impl Kernel {
     pub(super) fn lines(&self) -> Vec<(&'static str, String)> {
         let floor = format!("{}.{}", FLOOR.0, FLOOR.1);
         let version = match (self.version, self.new_enough) {
-            (None, _) => format!("{}: not understood; {floor} or later is needed", self.release),
+            (None, _) => format!("{}: unrecognised version; {floor} or later is needed", self.release),
             (_, false) => format!("{}: too old, {floor} or later is needed", self.release),
             (_, true) => format!("{} ({floor} or later is needed)", self.release),
         };
         let tc = match self.tc {
-            "tcx" => "tcx links, which go away with their process".to_owned(),
-            _ => "clsact filters, for tcx needs 6.6; a lease and `elecctl detach` see to crashes".to_owned(),
+            "tcx" => "tcx links, which detach when their process exits".to_owned(),
+            _ => "clsact filters, because tcx needs 6.6; after a crash the gate lease disables them and \
+                 `elecctl detach` removes them"
+                .to_owned(),
         };
         let jit = match self.jit {
             Some(0) => "off: programs are interpreted and slow; `sysctl net.core.bpf_jit_enable=1`".into(),
             Some(_) => "on".into(),
-            None => "not readable here (it belongs to root in the first network namespace)".into(),
+            None => "not readable here (needs root in the initial network namespace)".into(),
         };
         let unprivileged = match self.unprivileged_bpf_disabled {
-            Some(0) => "allowed, which makes no difference: these programs always need capabilities",
-            Some(_) => "forbidden, so that only capabilities help",
+            Some(0) => "allowed, but these programs always need capabilities",
+            Some(_) => "disabled, so capabilities are required",
             None => "not readable here",
         };
         let memlock = match self.memlock_bytes {
             None => "unlimited".to_owned(),
             Some(bytes) => {
-                format!("{} KiB, which does not matter: maps have not counted since 5.11", bytes / 1024)
+                format!("{} KiB, which has not applied to BPF maps since Linux 5.11", bytes / 1024)
             }
         };
-        let btf = if self.btf { "present" } else { "absent; the programs do without, tools may not" };
+        let btf =
+            if self.btf { "present" } else { "absent; the programs do not need it, but other tools may" };
         vec![
             ("kernel", version),
             ("TC programs", tc),

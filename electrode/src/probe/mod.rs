@@ -69,7 +69,7 @@ impl Report {
         if !self.interfaces.iter().any(|i| i.name == name) {
             let names: Vec<_> = self.interfaces.iter().map(|i| i.name.as_str()).collect();
             return Err(Error::Config(format!(
-                "there is no interface {name} in this network namespace; there are {}",
+                "there is no interface {name} in this network namespace; available: {}",
                 names.join(", ")
             )));
         }
@@ -89,12 +89,12 @@ impl Report {
         (self.backend, self.reasons) = if !obstacles.is_empty() {
             ("udp", obstacles.into_iter().map(|o| format!("{}; {}", o.reason, o.hint)).collect())
         } else if hooks.is_empty() {
-            ("udp", vec!["no interface that is up carries Ethernet frames: there is no hook to use".into()])
+            ("udp", vec!["no Ethernet interface is up, so no hook is available".into()])
         } else {
             let names: Vec<_> = hooks.iter().map(|i| format!("{} ({})", i.name, i.hook)).collect();
-            let reason = format!("nothing is missing, and there is a hook on {}", names.join(", "));
-            let condition = "members must be on other hosts or in network namespaces of their own: traffic \
-                             within a host goes over lo and meets no hook";
+            let reason = format!("all requirements are met, and a hook is available on {}", names.join(", "));
+            let condition = "members must be on separate hosts or in separate network namespaces: local traffic uses \
+                 lo and bypasses the hooks";
             ("ebpf", vec![reason, condition.into()])
         };
     }
@@ -107,7 +107,7 @@ impl fmt::Display for Report {
             line(f, what, &text)?;
         }
         let capabilities = match self.capabilities.missing.as_slice() {
-            [] => "all that are needed, and only until endpoints are open".to_owned(),
+            [] => "all present; they are needed only to open endpoints".to_owned(),
             missing => format!("missing: {}", missing.join(", ")),
         };
         line(f, "capabilities", &capabilities)?;
@@ -116,8 +116,8 @@ impl fmt::Display for Report {
         }
         let sees_all = self.capabilities.held.contains(&"CAP_SYS_ADMIN");
         let held = if sees_all { "held" } else { "not held" };
-        let purpose = "only for `elecctl status`, `watch` and `detach`, which look programs up by number, and for \
-                       virtual hosts; does for CAP_BPF and CAP_PERFMON";
+        let purpose = "only for virtual hosts and for `elecctl status`, `watch` and `detach`, which look up \
+             programs by ID; also substitutes for CAP_BPF and CAP_PERFMON";
         line(f, "", &format!("CAP_SYS_ADMIN ({held}): {purpose}"))?;
         let programs =
             if self.kernel_programs { "in this build" } else { "not in this build (feature `ebpf`)" };
@@ -135,7 +135,8 @@ impl fmt::Display for Report {
         if self.kernel_programs && !hooks.is_empty() && !hooks.iter().any(|i| i.carrier_route) {
             let name = if let [only] = hooks[..] { &only.name } else { "INTERFACE" };
             let advice = format!(
-                "broadcasts over IPv4, with a route on the replica's interface: `ip route append {CARRIER_V4} dev {name}`"
+                "IPv4 broadcasts, if you add a route on the replica's interface: `ip route append \
+                 {CARRIER_V4} dev {name}`"
             );
             line(f, "could be faster", &advice)?;
         }
@@ -168,7 +169,7 @@ fn obstacles(built: bool, kernel: &Kernel, capabilities: &Capabilities) -> Vec<O
         let release = if kernel.release.is_empty() { "unknown" } else { &kernel.release };
         add(
             format!("kernel {release} is older than {major}.{minor}"),
-            "boot a newer kernel; backend udp runs on any",
+            "boot a newer kernel, or use backend udp",
         );
     }
     if !capabilities.missing.is_empty() {
@@ -264,8 +265,8 @@ mod tests {
         let eth = || vec![interface("lo", "none", true), interface("eth0", "xdp", true)];
         let refused = || Err(io::Error::from_raw_os_error(libc::EPERM));
         let table = [
-            (report(true, good(), &[], eth()), "ebpf", "a hook on eth0 (xdp)"),
-            (report(true, kernel("6.1.9", (6, 1), Ok(())), &[], eth()), "ebpf", "nothing is missing"),
+            (report(true, good(), &[], eth()), "ebpf", "a hook is available on eth0 (xdp)"),
+            (report(true, kernel("6.1.9", (6, 1), Ok(())), &[], eth()), "ebpf", "all requirements are met"),
             (
                 report(true, kernel("5.10.0", (5, 10), Ok(())), &[], eth()),
                 "udp",
@@ -274,11 +275,11 @@ mod tests {
             (report(false, good(), &[], eth()), "udp", "no kernel programs"),
             (report(true, good(), &["CAP_NET_ADMIN"], eth()), "udp", "lacks CAP_NET_ADMIN"),
             (report(true, kernel("6.8.0", (6, 8), refused()), &[], eth()), "udp", "refuses a BPF program"),
-            (report(true, good(), &[], vec![interface("lo", "none", true)]), "udp", "no interface"),
+            (report(true, good(), &[], vec![interface("lo", "none", true)]), "udp", "no Ethernet interface"),
             (
                 report(true, good(), &[], vec![interface("eth0", "tc", false)]),
                 "udp",
-                "no interface that is up",
+                "no Ethernet interface is up",
             ),
         ];
         for (report, backend, reason) in table {

@@ -30,13 +30,13 @@ impl Trial {
     pub(super) fn meaning(&self) -> &'static str {
         match self.errno {
             Some(libc::EPERM | libc::EACCES) => {
-                "capabilities are missing, or do not count: those of a user namespace do not, and containers \
-                 may filter bpf(); run as root on the host, or in a privileged container"
+                "capabilities are missing or ineffective: they do not count in a user namespace, and \
+                 containers may filter bpf(); run as root on the host, or in a privileged container"
             }
             Some(libc::ENOSYS) => "this kernel is built without bpf(): use one with CONFIG_BPF_SYSCALL",
             Some(libc::EINVAL) => "this kernel is built without TC programs: use one with CONFIG_NET_CLS_BPF",
-            Some(libc::ENOMEM) => "memory, or the memory limit of this control group, is used up",
-            _ => "`dmesg` may tell more",
+            Some(libc::ENOMEM) => "the host or this control group is out of memory",
+            _ => "see `dmesg` for details",
         }
     }
 }

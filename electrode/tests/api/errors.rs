@@ -58,7 +58,7 @@ fn a_wrong_interface_is_named() {
     let (_peer, mut config) = peer_and_config();
     config.interface = Some("nosuch0".into());
     let text = refusal(config.clone()).to_string();
-    assert!(text.contains("nosuch0") && text.contains("does not exist; there are"), "{text}");
+    assert!(text.contains("nosuch0") && text.contains("does not exist; available:"), "{text}");
     assert!(text.contains("lo"), "it tells which there are: {text}");
     config.interface = Some("lo".into());
     Endpoint::open(config.clone()).unwrap();
@@ -137,7 +137,7 @@ fn rounds_that_cannot_be_are_refused() {
     assert_eq!(role(endpoint.acknowledge(OpNumber(1)).unwrap_err()), ("follow", "leading"));
     for (first, last) in [(0, 1), (2, 1), (1, 1 << 48)] {
         let text = endpoint.elec_broadcast(&round(first, last), b"").unwrap_err().to_string();
-        assert!(text.contains("count from 1 and fit 48 bits"), "{first}..={last}: {text}");
+        assert!(text.contains("start at 1 and must fit in 48 bits"), "{first}..={last}: {text}");
     }
     // The window is 16 ops.
     for op in 1..=16 {

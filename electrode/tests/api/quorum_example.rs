@@ -32,7 +32,7 @@ fn one_event_on_virtual_hosts() {
 #[test]
 fn sockets_on_loopback_and_the_reason() {
     let text = output(Err(FabricError::Config("not wanted here".into())));
-    assert!(text.contains("no virtual hosts: fabric configuration: not wanted here"), "{text}");
+    assert!(text.contains("cannot create virtual hosts: fabric configuration: not wanted here"), "{text}");
     assert!(text.contains("backend udp, hook none"), "{text}");
     let reason = if cfg!(feature = "ebpf") { "is on this host" } else { "no kernel programs" };
     assert!(text.contains(reason), "{text}");

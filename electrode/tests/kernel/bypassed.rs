@@ -61,7 +61,7 @@ fn a_program_in_front_that_ends_the_line() {
     }
     let fabric = fabric(2, Family::V4);
     let in_front = Foreign::ending_the_line(fabric.host(1).netns());
-    Pair::new(&fabric).says_why("another program in front of it", || drop(in_front));
+    Pair::new(&fabric).says_why("an earlier program ends the TC chain", || drop(in_front));
 }
 
 /// Gives host 1 a macvlan above `eth0`, and its address to that. Whether this kernel has such devices.
@@ -102,7 +102,7 @@ fn a_macvlan_beside_its_parent() {
     }
     reach_at(&fabric, &mac_of(&fabric, "eth0"));
     let mend = || reach_at(&fabric, &mac_of(&fabric, "upper"));
-    Pair::new(&fabric).says_why("come by another interface", mend);
+    Pair::new(&fabric).says_why("arrive on another interface", mend);
 }
 
 /// As some bonds have it, and bridges: the stack takes such frames, and the program leaves them to it.
@@ -114,7 +114,7 @@ fn frames_for_another_hardware_address() {
     let fabric = fabric(2, Family::V4);
     reach_at(&fabric, "ff:ff:ff:ff:ff:ff");
     let mend = || reach_at(&fabric, &mac_of(&fabric, "eth0"));
-    Pair::new(&fabric).says_why("another hardware address than that of", mend);
+    Pair::new(&fabric).says_why("not addressed to the MAC address of", mend);
 }
 
 #[test]
@@ -131,7 +131,7 @@ fn an_address_that_goes_to_another_interface_takes_the_programs_along() {
         return;
     }
     reach_at(&fabric, &mac_of(&fabric, "upper"));
-    let said = "is on upper now, and no longer on eth0; they are attached again";
+    let said = "moved to upper from eth0; the programs were reattached";
     pair.work_until(said, |follower| follower.bypassed().is_some_and(|why| why.contains(said)));
     let before = logged(&pair.follower);
     pair.work_until("the fast path", |follower| logged(follower) > before);

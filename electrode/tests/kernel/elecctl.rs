@@ -63,7 +63,7 @@ fn status_tells_who_is_attached() {
     }
     let fabric = fabric(2, Family::V4);
     let output = inside(&fabric, 0, &["status"]);
-    assert!(text(&output).contains("nothing of Electrode"), "{}", text(&output));
+    assert!(text(&output).contains("no Electrode programs"), "{}", text(&output));
 
     let mut endpoints = group(&fabric, 2, |c| c.backend = Backend::Ebpf);
     let mut seen = Seen::default();
@@ -129,7 +129,7 @@ fn every_mechanism_is_listed_by_its_name() {
         drop(endpoint);
         // Another test that starts a process holds all descriptors for a moment, between fork and exec.
         wait_until(&format!("nothing is left after {expected}"), || {
-            text(&inside(&fabric, 0, &["status"])).contains("nothing of Electrode")
+            text(&inside(&fabric, 0, &["status"])).contains("no Electrode programs")
         });
         assert!(!tc_shows_clsact(&fabric), "after {expected}");
     }
@@ -158,7 +158,7 @@ fn kept_logs_are_removed_when_asked_for() {
     let text = text(&output);
     assert!(output.status.success(), "{text}");
     assert!(
-        text.contains("electrode/dead: of a dead replica") && text.contains("electrode/used: in use"),
+        text.contains("electrode/dead: left by a stopped replica") && text.contains("electrode/used: in use"),
         "{text}"
     );
     assert!(text.contains("\ndead\nused\n"), "{text}");
@@ -245,7 +245,7 @@ fn watch_follows_the_counters() {
         .unwrap();
     let mut lines = std::io::BufRead::lines(std::io::BufReader::new(child.stdout.take().unwrap()));
     let line = lines.next().unwrap().unwrap();
-    assert!(line.contains("eth0 tcx") && line.contains("follow, epoch 1, view 0 of member 0"), "{line}");
+    assert!(line.contains("eth0 tcx") && line.contains("follow, epoch 1, view 0, leader 0"), "{line}");
     drop(endpoints);
     assert!(lines.any(|line| line.unwrap().ends_with("gone")), "the end of the endpoint was not noticed");
     child.kill().unwrap();
@@ -321,10 +321,10 @@ fn detach_removes_what_a_crash_left() {
         assert!(text(&output).contains(&format!("process {pid}")), "{}", text(&output));
         assert!(status(&fabric).contains("clsact ingress"), "{}", status(&fabric));
     });
-    assert!(status(&fabric).contains("nobody: its process is gone"), "{}", status(&fabric));
+    assert!(status(&fabric).contains("none: the process has exited"), "{}", status(&fabric));
     // Until the lease has run out the owner might live where it cannot be seen.
     wait_until("detach", || text(&inside(&fabric, 0, &["detach"])).contains("removed  "));
-    assert!(status(&fabric).contains("nothing of Electrode"), "{}", status(&fabric));
+    assert!(status(&fabric).contains("no Electrode programs"), "{}", status(&fabric));
     assert!(!tc_shows_clsact(&fabric));
     // And an endpoint can be opened in its place.
     drop(open(&fabric, 2, 0, &|c| (c.backend, c.tc) = (Backend::Ebpf, TcMechanism::Clsact)));

@@ -264,7 +264,7 @@ fn an_interface_that_cannot_have_the_fast_path_is_refused() {
     config.backend = Backend::Ebpf;
     config.interface = Some("lo".into());
     let text = open_at(&fabric, config.clone()).err().expect("nothing comes there").to_string();
-    assert!(text.contains("lo carries no Ethernet frames"), "{text}");
+    assert!(text.contains("lo is not an Ethernet interface"), "{text}");
     config.interface = Some("eth0".into());
     assert_eq!(open_at(&fabric, config).unwrap().choice().backend, "ebpf");
 }

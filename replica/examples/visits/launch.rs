@@ -29,7 +29,7 @@ impl Member {
         writeln!(self.process.stdin.as_mut().expect("piped"), "{page}")?;
         let mut answer = String::new();
         self.answers.read_line(&mut answer)?;
-        Ok(answer.trim().parse().map_err(|_| "the member has ended; it said why above")?)
+        Ok(answer.trim().parse().map_err(|_| "the member exited; see its error above")?)
     }
 }
 
@@ -47,11 +47,11 @@ pub fn three_members() -> Result<(), Box<dyn Error>> {
     let fabric = Fabric::new(FabricConfig { hosts: MEMBERS.into(), ..FabricConfig::default() });
     let group = match &fabric {
         Ok(fabric) => {
-            println!("three virtual hosts, a member on each");
+            println!("three virtual hosts with one member each");
             Group::new(1, fabric.hosts().iter().map(|host| (host.addr(), PORT).into()).collect())
         }
         Err(reason) => {
-            println!("three members on loopback, without the kernel's help: {reason}");
+            println!("three members on loopback, without eBPF: {reason}");
             Group::loopback(MEMBERS)?
         }
     };

@@ -8,7 +8,7 @@ use std::task::{Context, Poll};
 ///
 /// It is sent when it is first polled. Dropped after that, it is executed once or not at all. It does not keep its node or
 /// client alive: hold one until the answer is there.
-#[must_use = "nothing is sent before it is awaited"]
+#[must_use = "the request is not sent until you `.await` it or call `wait`"]
 pub struct Call<T, E>(Pin<Box<dyn Future<Output = Result<T, E>> + Send>>);
 
 impl<T, E> Call<T, E> {

@@ -33,17 +33,18 @@ const PATIENCE: Duration = Duration::from_secs(10);
 pub enum CopyError {
     /// No answer, or none any more.
     #[error(
-        "replica {0} does not answer: is it running, of a release that gives copies, and has it not lost its own state?"
+        "replica {0} does not answer: check that it is running, is version 0.1.1 or later, and has not \
+         lost its state"
     )]
     Silent(usize),
     /// It says "wait", and nothing comes.
-    #[error("replica {0} does not get its state written down: its own output may say why")]
+    #[error("replica {0} cannot encode a snapshot: check its log")]
     NotWritten(usize),
     /// The socket, or the file.
     #[error(transparent)]
     Io(#[from] io::Error),
     /// It arrived, and it is not what was sent.
-    #[error("what arrived cannot be used: {0}")]
+    #[error("the received snapshot cannot be used: {0}")]
     Damaged(#[from] SnapshotError),
 }
 

@@ -71,7 +71,7 @@ impl Desk {
     }
 
     fn has_ended(&self) -> Reason {
-        Reason::Stopped(self.counter.closed.get().map_or("its thread has ended", String::as_str).to_owned())
+        Reason::Stopped(self.counter.closed.get().map_or("its thread has exited", String::as_str).to_owned())
     }
 
     /// Has the group execute a request.

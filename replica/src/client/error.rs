@@ -12,7 +12,7 @@ pub enum WriteError {
     #[error("applied, but {0}")]
     Applied(Reason),
     /// It may have been applied, or not. Look before you repeat it, or write with a [`Ticket`](super::Ticket).
-    #[error("perhaps applied: {0}")]
+    #[error("outcome unknown: {0}")]
     Unknown(Reason),
 }
 
@@ -45,7 +45,7 @@ impl WriteError {
 #[non_exhaustive]
 pub enum Reason {
     /// It is longer than the group takes.
-    #[error("the request takes {bytes} bytes, the group takes {max}")]
+    #[error("the request of {bytes} bytes exceeds the group's limit of {max}")]
     TooLong {
         /// Its length.
         bytes: usize,
@@ -53,39 +53,43 @@ pub enum Reason {
         max: usize,
     },
     /// Its value has no serde form.
-    #[error("the request cannot be written down: {0}")]
+    #[error("the request cannot be encoded: {0}")]
     Unwritable(String),
     /// The leader could not read it, for it runs another release or another application; or its application panicked at the question.
     #[error(
-        "the leader refused the request: it cannot read it (another release?), or panicked at the question"
+        "the leader rejected the request: it cannot decode it (different application version?), or the \
+         query panicked"
     )]
     Refused,
     /// The state is as large as a member can hold, and the command could make it larger.
-    #[error("the group's memory is full: delete something, or raise state_bytes_max of the members")]
+    #[error("the group's memory is full: delete data, or raise state_bytes_max on the members")]
     Full,
     /// No leader took it in time.
-    #[error("nobody took the request in time: {0}; are most members running, with this cluster.toml?")]
+    #[error(
+        "no replica accepted the request in time: {0}; check that a majority is running with this \
+         cluster.toml"
+    )]
     NotServed(&'static str),
     /// No answer came in time.
-    #[error("no answer within {waited_ms} ms; are most members running?")]
+    #[error("no response within {waited_ms} ms; check that a majority is running")]
     TimedOut {
         /// How long it was waited for.
         waited_ms: u64,
     },
     /// The answer is longer than the group returns, or has no serde form.
-    #[error("the answer is too long to be returned")]
+    #[error("the response is too large to return")]
     AnswerTooLong,
     /// The answer is of another release, or of another application.
-    #[error("the answer cannot be read: {0}")]
+    #[error("the response cannot be decoded: {0}")]
     AnswerUnreadable(String),
     /// The group has not heard of this session for so long that it forgot it.
-    #[error("the group has forgotten the session")]
+    #[error("the session was evicted from the client table")]
     Forgotten,
     /// Its ticket is not the session's latest: the answer is not kept any more.
-    #[error("a later write of the same session has taken its place")]
+    #[error("a later write of the same session superseded it")]
     Superseded,
     /// This node, or client, has ended.
-    #[error("it has stopped: {0}")]
+    #[error("the node or client has stopped: {0}")]
     Stopped(String),
     /// A local read reached a member that restarted and has not caught up yet.
     #[error("this member has not loaded its state yet: retry once it has rejoined a quorum")]

@@ -35,12 +35,10 @@ pub enum MembershipError {
     #[error("{0}")]
     Refused(String),
     /// The time was over. It may still happen.
-    #[error("not done in time: {0}. It may still be done; ask again to know")]
+    #[error("the membership change timed out: {0}. It may still complete; repeat the request to find out")]
     TimedOut(String),
     /// Nobody who could do it answered.
-    #[error(
-        "no replica that leads answered: `client status` shows who does. Releases before this one cannot change members"
-    )]
+    #[error("no leader responded: check `client status`. Membership changes need version 0.1.1 or later")]
     NoLeader,
     /// The socket.
     #[error("socket: {0}")]
@@ -161,7 +159,7 @@ impl Membership {
     /// Gives `new` a vote, then takes that of `old`, which may be gone for good.
     pub fn replace(&mut self, old: usize, new: usize) -> Result<Change, MembershipError> {
         if old == new {
-            return Err(MembershipError::Refused(format!("replica {old} cannot take its own place")));
+            return Err(MembershipError::Refused(format!("replica {old} cannot replace itself")));
         }
         if old >= self.list()?.len() {
             return Err(MembershipError::Refused(format!("there is no replica {old}")));
@@ -216,7 +214,7 @@ impl Membership {
                 }
                 None if waits.is_none() && since.elapsed() > PATIENCE && !is_silent => {
                     is_silent = true;
-                    (self.tell)("no replica that leads answers yet");
+                    (self.tell)("no leader has responded yet");
                 }
                 _ => {}
             }
@@ -256,7 +254,9 @@ impl Membership {
 
 fn id(member: usize) -> Result<ReplicaId, MembershipError> {
     let refused = || {
-        MembershipError::Refused(format!("there is no replica {member}: a group has {MEMBERS_MAX} at most"))
+        MembershipError::Refused(format!(
+            "there is no replica {member}: a group has at most {MEMBERS_MAX} members"
+        ))
     };
     (member < MEMBERS_MAX).then_some(ReplicaId(member as u8)).ok_or_else(refused)
 }

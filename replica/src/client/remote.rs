@@ -150,7 +150,7 @@ impl Line {
         let mut packet = Vec::new();
         let reason = loop {
             if self.stop.load(Ordering::Relaxed) {
-                break "nobody holds the client any more".to_owned();
+                break "the client was dropped".to_owned();
             }
             let taken = self.take_jobs();
             let heard = match self.receive(&mut buffer) {

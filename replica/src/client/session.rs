@@ -168,7 +168,7 @@ impl<C> Session<C> {
             heard: false,
             short_for: 0,
             is_forgotten: false,
-            reason: "no answer",
+            reason: "no response",
             discovers: false,
             discovery: None,
         }
@@ -304,7 +304,7 @@ impl<C> Session<C> {
         self.copies = Copies::none(now);
         (self.tries, self.redirects) = (1, 0);
         self.is_forgotten = false;
-        self.reason = "no answer";
+        self.reason = "no response";
         self.short_for = self.short_for.saturating_sub(1);
         let payload_bytes = group.payload_bytes(self.short_for > 0);
         let is_near = self.near == Some(self.target);

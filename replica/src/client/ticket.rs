@@ -27,7 +27,7 @@ impl TryFrom<Written> for Ticket {
 
     fn try_from(Written { session, number }: Written) -> Result<Self, Self::Error> {
         let is_one = session != 0 && (1..READ).contains(&number);
-        if is_one { Ok(Self { session, number }) } else { Err("no ticket of a session") }
+        if is_one { Ok(Self { session, number }) } else { Err("invalid session ticket") }
     }
 }
 

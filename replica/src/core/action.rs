@@ -157,7 +157,10 @@ pub enum Action {
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Hash, Error)]
 pub enum Warning {
     /// A member with another configuration.
-    #[error("replica {peer} has another configuration (hash {theirs:#018x}, here {ours:#018x}): turned away")]
+    #[error(
+        "rejected replica {peer}: it has a different configuration (hash {theirs:#018x}, local hash \
+         {ours:#018x})"
+    )]
     PeerConfigMismatch {
         /// The member.
         peer: ReplicaId,
@@ -167,7 +170,10 @@ pub enum Warning {
         ours: u64,
     },
     /// A member that came back as if it had never been there.
-    #[error("replica {peer} came back without any memory (incarnation {now}, known as {known}): turned away")]
+    #[error(
+        "rejected replica {peer}: it restarted without its stored state (incarnation {now}, previously \
+         {known})"
+    )]
     PeerRestarted {
         /// The member.
         peer: ReplicaId,
@@ -178,8 +184,9 @@ pub enum Warning {
     },
     /// This replica's memory is older than what others know of it.
     #[error(
-        "the data directory is an older copy: it knows nothing of life {life} of this replica, or not all that was \
-         acknowledged since. What is missing is fetched from the others; until then this replica has no vote"
+        "rollback detected: the data directory is an older copy that lacks incarnation {life} of this \
+         replica, or writes acknowledged since. This replica does not vote until it has fetched the \
+         missing ops from the others"
     )]
     Forgot {
         /// The incarnation in which it was met.
@@ -187,21 +194,21 @@ pub enum Warning {
     },
     /// It was found out only after it had taken part.
     #[error(
-        "this replica took part before anybody was there who knew that its directory is an older copy: writes that were acknowledged \
-         after the copy was made may be lost"
+        "this replica rejoined before any peer could detect that its data directory is an older copy: \
+         writes acknowledged after the copy was made may be lost"
     )]
     ServedFromCopy,
     /// The group was founded more than once, and a directory of another founding is in use.
     #[error(
-        "replica {member} and this one have data directories of two foundings of this group, and do not work together. The one whose \
-         founding is not in use has to start with an empty directory and --bootstrap"
+        "replica {member} has a different cluster ID from this replica, so they ignore each other. \
+         Restart the one whose data directory is obsolete with an empty directory and --bootstrap"
     )]
     OtherFounding {
         /// The member.
         member: ReplicaId,
     },
     /// A member turned this replica away, and this replica can do without it.
-    #[error("turned away by replica {by}: {reason}")]
+    #[error("rejected by replica {by}: {reason}")]
     TurnedAway {
         /// The member.
         by: ReplicaId,
@@ -210,8 +217,8 @@ pub enum Warning {
     },
     /// A member should have answered long ago.
     #[error(
-        "replica {member} does not answer: is it running, and do firewalls let UDP pass both ways between its address and this one? IPsec without a key \
-         stops it as well (`ip xfrm policy`)"
+        "replica {member} does not answer: check that it is running, that firewalls allow UDP in both \
+         directions, and that no IPsec policy lacks a key (`ip xfrm policy`)"
     )]
     Silent {
         /// The member.
@@ -219,8 +226,8 @@ pub enum Warning {
     },
     /// A new group waits for members that it never met.
     #[error(
-        "a new group begins once all its members are there, and replicas {members:?} were not met yet: do they run with this \
-         cluster.toml, and can they be reached?"
+        "a new group needs all its voters to start, and is still waiting for replicas {members:?}: are \
+         they reachable and running with this cluster.toml?"
     )]
     Missing {
         /// Who.
@@ -228,7 +235,7 @@ pub enum Warning {
     },
     /// A clock is not as the others are. Said once, and again when it was right for a while.
     #[error(
-        "the clock of replica {member} is {} s {} the one that the group goes by: is it synchronised (NTP)?",
+        "the clock of replica {member} is {} s {} cluster time: check its synchronisation (NTP)",
         ahead_ms.unsigned_abs() / 1000, if *ahead_ms > 0 { "ahead of" } else { "behind" }
     )]
     WrongClock {
@@ -239,8 +246,8 @@ pub enum Warning {
     },
     /// The state is as large as a member can hold. Said once, and again when there was room for a while.
     #[error(
-        "the state takes {} MiB, and replica {member} holds {} MiB: writes that could make it larger are refused. Delete \
-         something, or raise state_bytes_max there",
+        "the state uses {} MiB, and the limit of replica {member} is {} MiB: writes that could grow it \
+         are refused. Delete data, or raise state_bytes_max on that replica",
         state_bytes >> 20, max >> 20
     )]
     Full {
@@ -253,16 +260,17 @@ pub enum Warning {
     },
     /// Members were added while this one was away.
     #[error(
-        "replica {0} votes, and this one does not know yet where it is. If that stays so: `paxos-demo member save` on this host, and SIGHUP"
+        "the address of voter {0} is not known yet. If this persists, run `paxos-demo member save` on \
+         this host and send this replica SIGHUP"
     )]
     UnknownVoter(ReplicaId),
     /// A question was refused: the state machine panicked at it.
-    #[error("the application panicked at a question, which was refused; nothing changed")]
+    #[error("the application panicked in a query; the query was rejected and the state is unchanged")]
     QuestionPanicked,
     /// Two members applied the same ops and are no longer alike.
     #[error(
-        "replica {me} and replica {leader}, its leader, differ since {}: what `apply` does or answers does not follow from \
-         state and command alone, or their releases do not agree on it",
+        "replica {me} diverged from its leader, replica {leader}, at {}: `apply` is not deterministic, or \
+         behaves differently in their application versions",
         since(*agreed, *differ)
     )]
     Diverged {
@@ -308,8 +316,9 @@ fn since(agreed: OpNumber, differ: OpNumber) -> String {
 pub enum Fatal {
     /// The others know a later life of it, which this process is not.
     #[error(
-        "another process takes part as this replica: replica {by} has met its life {life}, this one is {mine}. Is a copy of the data \
-         directory in use, maybe on another host? Only one of them may run; the later one has taken over"
+        "duplicate replica ID: replica {by} has seen incarnation {life}, but this process is incarnation \
+         {mine}. Check whether a copy of the data directory is in use, possibly on another host. Only one \
+         process may run; the newer one has taken over"
     )]
     Replaced {
         /// Who met it.
@@ -320,7 +329,7 @@ pub enum Fatal {
         mine: u32,
     },
     /// Turned away by a member without which it cannot work.
-    #[error("turned away by replica {by}: {reason}")]
+    #[error("rejected by replica {by}: {reason}")]
     TurnedAway {
         /// The member.
         by: ReplicaId,
@@ -329,8 +338,10 @@ pub enum Fatal {
     },
     /// The group was founded again without this replica's directory.
     #[error(
-        "the data directory is of another founding of this group than those of replicas {members:?}. Nothing in it was changed. To \
-         take part, start with an empty directory and --bootstrap. If this one has a log, `paxos-demo backup --data-dir` saves it"
+        "the data directory has a different cluster ID from replicas {members:?}, and was left unchanged. \
+         To join them, start with an empty directory and --bootstrap (--replace if this replica ID has \
+         already run in their group). If the directory holds a key-value store's log, `paxos-demo backup \
+         --data-dir` can save it"
     )]
     OtherFounding {
         /// Who is of another one.
@@ -350,9 +361,11 @@ pub enum Fatal {
     },
     /// Too many members lost their memory at once.
     #[error(
-        "the state is lost: {lost} of {members} replicas lost their memory at the same time, and the others \
-         cannot tell what was committed. Delete nothing yet: `paxos-demo backup --from N` saves what replica N still has, in memory or with \
-         --data-dir on its disk. Then start the group anew with empty data directories, and restore it; `paxos-demo adopt` does both"
+        "the state is lost: {lost} of {members} replicas lost their in-memory logs at the same time, so \
+         the others cannot tell what was committed. Keep the surviving replicas running: with durability \
+         memory they hold the only copy. `paxos-demo backup --from N` saves the state of replica N. For \
+         the key-value store, `paxos-demo adopt` saves it and restores it into a new group with empty \
+         data directories"
     )]
     StateLost {
         /// Members without memory.
@@ -371,13 +384,13 @@ pub enum Fatal {
         reason: String,
     },
     /// A snapshot that no correct replica sends.
-    #[error("a snapshot could not be used: {reason}; its donor is faulty or of another version")]
+    #[error("a snapshot could not be used: {reason}; its donor is faulty or runs a different version")]
     Snapshot {
         /// What is wrong with it.
         reason: String,
     },
     /// The fast path handed over ops out of order.
-    #[error("the fast path broke its promise of order: {0}")]
+    #[error("the fast path delivered ops out of order: {0}")]
     OutOfOrder(#[from] NotContiguous),
 }
 
@@ -388,7 +401,7 @@ pub enum BatchFlaw {
     #[error(transparent)]
     Entry(#[from] MessageError),
     /// More or fewer entries than ops.
-    #[error("number of entries is not number of ops")]
+    #[error("the entry count does not match the op range")]
     Count,
 }
 

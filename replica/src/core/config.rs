@@ -115,10 +115,10 @@ pub struct ReplicaConfig {
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum ReplicaConfigError {
     /// Too few or too many members.
-    #[error("{0} members; 1 to {max} are possible", max = abi::MEMBERS_MAX)]
+    #[error("{0} members; a group has 1 to {max}", max = abi::MEMBERS_MAX)]
     Members(usize),
     /// The own index is no member's.
-    #[error("replica {me} of {members} members; indexes start at 0")]
+    #[error("replica {me} is out of range for {members} members; indices start at 0")]
     Me {
         /// The index.
         me: ReplicaId,
@@ -126,7 +126,7 @@ pub enum ReplicaConfigError {
         members: usize,
     },
     /// A number that has to be at least `min`.
-    #[error("{name} is {value}, at least {min} is needed")]
+    #[error("{name} is {value}, but must be at least {min}")]
     TooSmall {
         /// Field.
         name: &'static str,
@@ -293,10 +293,13 @@ mod tests {
             change(&mut config);
             config.validate().unwrap_err().to_string()
         };
-        assert_eq!(error(|c| c.members = 33), "33 members; 1 to 32 are possible");
-        assert_eq!(error(|c| c.me = ReplicaId(3)), "replica 3 of 3 members; indexes start at 0");
-        assert_eq!(error(|c| c.incarnation = 0), "incarnation is 0, at least 1 is needed");
-        assert_eq!(error(|c| c.payload_bytes_max = 98), "payload_bytes_max is 98, at least 146 is needed");
+        assert_eq!(error(|c| c.members = 33), "33 members; a group has 1 to 32");
+        assert_eq!(
+            error(|c| c.me = ReplicaId(3)),
+            "replica 3 is out of range for 3 members; indices start at 0"
+        );
+        assert_eq!(error(|c| c.incarnation = 0), "incarnation is 0, but must be at least 1");
+        assert_eq!(error(|c| c.payload_bytes_max = 98), "payload_bytes_max is 98, but must be at least 146");
     }
 
     #[test]

@@ -26,7 +26,7 @@ impl<M: StateMachine> Replica<M> {
     /// `last_normal_view` says so (D3, P6). Returns false if it could not be used.
     pub(super) fn install(&mut self, fetched: Fetched, view: View) -> bool {
         let Fetched { keep, snapshot, entries } = fetched;
-        assert!(keep >= self.commit, "what is committed is never given up");
+        assert!(keep >= self.commit, "committed ops must never be truncated");
         if let Some((op, bytes)) = &snapshot {
             match self.take_fetched(*op, bytes) {
                 Ok(()) => {}
@@ -100,8 +100,8 @@ impl<M: StateMachine> Replica<M> {
                 return Ok(());
             }
             Some(Err(StartError::Snapshot(error))) => error.to_string(),
-            Some(Err(_)) => format!("it does not end at op {op}, as it is said to"),
-            None => format!("it ends at op {op}, which is applied already"),
+            Some(Err(_)) => format!("it does not end at the declared op {op}"),
+            None => format!("it ends at op {op}, which is already applied"),
         };
         self.counters.snapshots_refused += 1;
         self.bad_snapshots += 1;

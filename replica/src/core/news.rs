@@ -31,19 +31,19 @@ pub enum News {
         why: Departure,
     },
     /// This replica fetches what it does not know.
-    #[error("has no memory of what was committed, and asks the others (view {view})")]
+    #[error("is recovering the committed state from the other replicas (view {view})")]
     Recovers {
         /// The last view that it knows of.
         view: View,
     },
     /// This follower lacks more than its leader's log holds, and fetches the state.
-    #[error("was away for too long, and fetches the state; it has what came up to op {have}")]
+    #[error("is too far behind and is fetching a snapshot; it has ops up to {have}")]
     CatchesUp {
         /// Last op that it holds.
         have: OpNumber,
     },
     /// The state is on its way.
-    #[error("has {} of {} MiB of the state that it fetches", bytes >> 20, of_bytes >> 20)]
+    #[error("has fetched {} of {} MiB of the snapshot", bytes >> 20, of_bytes >> 20)]
     Fetches {
         /// What has arrived.
         bytes: u64,
@@ -52,27 +52,29 @@ pub enum News {
     },
     /// The log of a new view lacks what this one's ended with.
     #[error(
-        "gives up its ops from {first} on, which the new view lacks: no client was told of them, unless an older copy of a directory was put back"
+        "truncates its log from op {first}, because the new view lacks those ops; none was acknowledged \
+         to a client, unless a data directory was rolled back"
     )]
     GivesUp {
         /// The first of them.
         first: OpNumber,
     },
     /// It has everything again.
-    #[error("has everything again, up to op {op}")]
+    #[error("has caught up to op {op}")]
     Recovered {
         /// Last op.
         op: OpNumber,
     },
     /// A member that was silent is heard again.
-    #[error("replica {member} answers again")]
+    #[error("replica {member} is reachable again")]
     Back {
         /// The member.
         member: ReplicaId,
     },
     /// A member that was silent is its leader's concern from now on.
     #[error(
-        "replica {member} is not waited for here any more: replica {leader} leads, and says whether it answers"
+        "no longer monitors replica {member}: the leader, replica {leader}, now reports whether it is \
+         reachable"
     )]
     LeftToLeader {
         /// The member.
@@ -99,8 +101,9 @@ pub enum News {
     },
     /// Acknowledged writes may be missing from every log (D13).
     #[error(
-        "the logs of replicas {members:?} may be incomplete, and the others are no quorum, so the group waits. `paxos-demo recover` \
-         resumes from the best log and says which writes may be missing"
+        "the logs of replicas {members:?} may be incomplete, and the others do not form a quorum, so the \
+         group waits. `paxos-demo recover` resumes from the best log and reports which writes may be \
+         missing"
     )]
     AwaitsOperator {
         /// The voters without an intact log.
@@ -173,18 +176,18 @@ impl News {
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Hash, Error)]
 pub enum Departure {
     /// Nobody hears its leader.
-    #[error("its leader is silent")]
+    #[error("the leader is unreachable")]
     Silence,
     /// The leader hears no quorum, or none of those that it hears acknowledges anything.
-    #[error("this replica led it, and no quorum answers")]
+    #[error("this leader cannot reach a quorum")]
     Alone,
     /// The leader is about to be stopped.
-    #[error("this replica led it, and gives it away")]
+    #[error("this leader is transferring leadership")]
     Handover,
     /// Its leader, or a member that needs another view to get its memory back, was started again.
-    #[error("a member was started again")]
+    #[error("a member restarted")]
     Restart,
     /// Others have left it.
-    #[error("others have left it")]
+    #[error("other members started a view change")]
     Others,
 }

@@ -37,58 +37,58 @@ macro_rules! plants {
 }
 
 plants! {
-    A1, "F7", "the tail is raised before the slot is filled";
-    A2, "F8", "a duplicate is answered from a cell that this path never set";
-    A3, "F7", "one unlocked cell for all CPUs holds the op to acknowledge";
-    A4, "U3", "the kernel goes on in the old view after a vote for a new one";
-    A5, "U8", "user space appends while the kernel may";
-    A6, "L4", "a single ack that gets through commits";
-    A7, "F4", "neither leader nor voter is checked against its address";
-    A8, "L2", "votes are set by a plain OR, whatever round the slot is in";
-    A9, "L5", "a quorum is seen only by the packet that completes it";
-    A11, "F6", "a log slot is reused whatever it holds";
-    A17, "D4", "programs go on after their process; a restarted one starts at op 0";
+    A1, "F7", "the tail advances before the slot is filled";
+    A2, "F8", "a duplicate is acknowledged from a stale scratch value";
+    A3, "F7", "all CPUs share one unlocked scratch value for the op to acknowledge";
+    A4, "U3", "the kernel keeps acknowledging in the old view after a vote for a new one";
+    A5, "U8", "user space appends while the gate is open";
+    A6, "L4", "a single ack that reaches user space commits the op";
+    A7, "F4", "the source addresses of leaders and voters are not checked";
+    A8, "L2", "vote bits are set by a plain OR, regardless of the slot's round";
+    A9, "L5", "only the packet that completes a quorum reports it";
+    A11, "F6", "a log slot is reused before it is released";
+    A17, "D4", "programs outlive their process, and a restarted process starts at op 0";
     B1, "U4", "the last normal view is taken from the last log entry";
     B2, "U6", "state transfer keeps an uncommitted tail and acknowledges it in a later view";
     B3, "U5", "a recovering replica takes part in view changes";
     B4, "C9", "the client table remembers requests that never commit";
     P1, "U2", "the drain leaves out the last batch below the tail";
-    P2, "U6", "the gate is opened with the epoch of the opening before";
+    P2, "U6", "the gate reopens with the previous epoch";
     P3, "D3", "the view is not persisted before it is voted for";
-    P4, "U6", "a duplicate StartView installs again";
-    P5, "U6", "a short NewState truncates";
+    P4, "U6", "a duplicate StartView installs the log again";
+    P5, "U6", "a short NewState truncates the log";
     P6, "D3", "the last normal view is durable before its log";
-    P7, "U6", "the log is truncated first and the new one fetched after";
-    P8, "F0", "a duplicate is acknowledged without a second look at the gate";
-    P9, "D4", "old programs acknowledge while the new life recovers";
-    P10, "F8", "in mode disk, duplicates above durable are acknowledged";
+    P7, "U6", "the log is truncated before its replacement is fetched";
+    P8, "F0", "a duplicate is acknowledged without rechecking the gate";
+    P9, "D4", "old programs acknowledge while the new incarnation recovers";
+    P10, "F8", "with durability disk, duplicates are acknowledged before they are durable";
     P11, "L11", "a restarted leader resumes its view";
     P12, "U1", "the gate is opened while a stale writer is busy";
     P13, "L2", "vote bits are set by a plain OR and maxima are untagged";
-    P14, "U2", "in mode process, a new life leaves what the kernel logged for the last one";
-    P15, "D7", "an older copy of a directory is welcomed like the latest";
-    P16, "D8", "a directory of another founding is welcomed";
-    P17, "D9", "a replacement for a lost directory passes for a new member";
-    P18, "L12", "a lease counts from when its acks are seen, not from when the op left";
-    P19, "L12", "a member votes whatever it owes to the leader that it heard";
-    P20, "L13", "acks of a member without a vote count";
-    P21, "M4", "votes for a view are counted by who founded the group, whoever votes by the best log";
-    P22, "L14", "the kernel answers whatever the time is";
-    P23, "L14", "a command is answered before the kernel knows what it changed";
-    P24, "M7", "a member that starts again looks for the others where its file has them";
-    P25, "L15", "a leader writes its own clock on its batches";
-    P26, "L12", "a lease is as long as the vows, though clocks differ in speed";
-    P27, "L16", "a follower reads by the tails of one member less than a quorum";
-    P28, "L16", "a read shares a question that left before it arrived";
-    K1, "F4", "the kernel takes any tag for right";
-    K2, "U9", "a member is believed to live because of a Hello, whenever that was said";
-    S1, "C10", "in a story only: who waited for a view once counts as waiting for ever";
-    S2, "C10", "in a story only: a leader has no more patience with slow disks than with silence";
-    S3, "D7", "in a story only: a damaged end of the log passes for a torn one";
-    S4, "C10", "in a story only: the time for a view runs out while it is saved";
-    S5, "D10", "in a story only: a replica with an uncertain log tail votes before all voters have reported";
-    V1, "M3", "in a story only: a membership change counts voters that respond but acknowledge nothing";
-    V2, "M3", "in a story only: a leadership transfer picks its target by old acknowledgements";
+    P14, "U2", "with durability process, a new incarnation ignores the pinned log";
+    P15, "D7", "a rolled-back data directory is accepted as current";
+    P16, "D8", "a data directory with a different cluster ID is accepted";
+    P17, "D9", "a replacement for a lost directory is treated as a new member";
+    P18, "L12", "a lease starts when its acks are seen, not when the op was sent";
+    P19, "L12", "a member votes before its lease grant has expired";
+    P20, "L13", "acks from learners count toward the quorum";
+    P21, "M4", "view-change votes are counted against the initial voters, not those of the best log";
+    P22, "L14", "the kernel read cache ignores expiry times";
+    P23, "L14", "a write is acknowledged before the kernel read cache is invalidated";
+    P24, "M7", "a restarted member uses the addresses in its configuration file, not the replicated ones";
+    P25, "L15", "a leader stamps batches with its own clock, not cluster time";
+    P26, "L12", "a lease lasts as long as its grants, with no margin for clock drift";
+    P27, "L16", "a quorum read asks one member too few";
+    P28, "L16", "a read reuses a quorum read that started before it arrived";
+    K1, "F4", "the kernel accepts any authentication tag";
+    K2, "U9", "a replayed Hello counts as a heartbeat";
+    S1, "C10", "scenario only: a member that once waited for a view counts as waiting forever";
+    S2, "C10", "scenario only: a leader times out slow disks as quickly as unreachable members";
+    S3, "D7", "scenario only: a damaged log tail is treated as a torn write";
+    S4, "C10", "scenario only: the view-change timer runs while the view is being persisted";
+    S5, "D10", "scenario only: a replica with an uncertain log tail votes before all voters have reported";
+    V1, "M3", "scenario only: a membership change counts voters that respond but acknowledge nothing";
+    V2, "M3", "scenario only: a leadership transfer picks its target by old acknowledgements";
     T1, "L15", "a new leader stamps writes with the time of the last batch, however old";
     T2, "L17", "only client traffic reclaims expired keys";
 }
@@ -115,7 +115,7 @@ impl fmt::Display for Plant {
 
 /// A name that is none.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("unknown planted bug `{0}`; `--plant list` names them")]
+#[error("unknown planted bug `{0}`; `--plant list` lists them")]
 pub struct UnknownPlant(pub String);
 
 impl FromStr for Plant {

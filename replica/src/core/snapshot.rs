@@ -120,20 +120,21 @@ pub enum SnapshotError {
     Magic,
     /// Written by another version.
     #[error(
-        "snapshot of format {0}; this program reads {COUNTED} and {MEASURED}, also with {ELECTED} and {PLACED} added"
+        "unsupported snapshot format {0}; this version reads {COUNTED} and {MEASURED}, optionally with \
+         the flags {ELECTED} and {PLACED}"
     )]
     Version(u32),
     /// Cut short.
-    #[error("snapshot is cut short in its {0}")]
+    #[error("snapshot is truncated in its {0}")]
     Truncated(&'static str),
     /// Bent.
     #[error("snapshot is damaged: its checksum does not match")]
     Checksum,
     /// Bytes behind it.
-    #[error("{0} bytes follow the snapshot")]
+    #[error("{0} trailing bytes after the snapshot")]
     Trailing(usize),
     /// More sessions than the configuration allows.
-    #[error("snapshot of {sessions} client sessions; this configuration keeps {max}")]
+    #[error("snapshot has {sessions} client sessions; this configuration allows {max}")]
     Sessions {
         /// In the snapshot.
         sessions: u64,
@@ -221,7 +222,7 @@ impl Snapshot {
     /// # Panics
     /// If the machine cannot write its image.
     pub fn encode(&self) -> Bytes {
-        self.try_encode().expect("the state machine writes its image")
+        self.try_encode().expect("the state machine failed to encode its snapshot")
     }
 
     /// The bytes, if the machine can write its image.
@@ -292,7 +293,7 @@ impl Snapshot {
             }
             image_bytes = image_bytes + found - total_bytes;
         }
-        Err(io::Error::other("the state has another length each time that it is written"))
+        Err(io::Error::other("the state's length changed between two encodings"))
     }
 
     /// Without its checksum.
@@ -384,21 +385,21 @@ pub(crate) fn decode<M: StateMachine>(
         let result = take("sessions", &mut rest, session.result_bytes)?;
         clients.commit(session.client.get(), session.request.get(), |out| out.extend_from_slice(result));
         if clients.len() as u64 != known + 1 {
-            return Err(SnapshotError::Inconsistent("a session is there twice"));
+            return Err(SnapshotError::Inconsistent("duplicate session"));
         }
     }
-    let row: &PartialHeader = fixed("command in parts", &mut rest)?;
+    let row: &PartialHeader = fixed("fragmented command", &mut rest)?;
     let partial = Partial {
         client: row.client.get(),
         request: row.request.get(),
         next: row.next.get(),
         parts: row.parts.get(),
-        command: take("command in parts", &mut rest, row.command_bytes)?.to_vec(),
+        command: take("fragmented command", &mut rest, row.command_bytes)?.to_vec(),
     };
     let waits =
         partial.next > 0 && partial.next < partial.parts && partial.command.len() <= COMMAND_BYTES_MAX;
     if !waits && partial != Partial::default() {
-        return Err(SnapshotError::Inconsistent("a command in parts that cannot be"));
+        return Err(SnapshotError::Inconsistent("invalid fragmented command"));
     }
     let electorate = if found & ELECTED != 0 {
         let row: &ElectorateRow = fixed("voters", &mut rest)?;
@@ -407,12 +408,12 @@ pub(crate) fn decode<M: StateMachine>(
         None
     };
     if electorate.is_some_and(|electorate| electorate.size() == 0) {
-        return Err(SnapshotError::Inconsistent("nobody votes"));
+        return Err(SnapshotError::Inconsistent("no voters"));
     }
     let mut places = Places::default();
     if found & PLACED != 0 {
         let read = Places::parse(std::mem::take(&mut rest)).filter(|places| !places.is_empty());
-        places = read.ok_or(SnapshotError::Inconsistent("addresses of members that cannot be"))?;
+        places = read.ok_or(SnapshotError::Inconsistent("invalid member addresses"))?;
     }
     if !rest.is_empty() {
         return Err(SnapshotError::Trailing(rest.len()));

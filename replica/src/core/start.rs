@@ -55,10 +55,10 @@ pub enum StartError {
     #[error("the stored snapshot cannot be used: {0}")]
     Snapshot(#[from] SnapshotError),
     /// Its stored log.
-    #[error("the stored log has a hole: {0}")]
+    #[error("the stored log has a gap: {0}")]
     Log(#[from] NotContiguous),
     /// The snapshot is not the one that it is said to be.
-    #[error("the stored snapshot ends at op {0}, its name says otherwise")]
+    #[error("the stored snapshot ends at op {0}, which does not match its file name")]
     Misnamed(OpNumber),
 }
 

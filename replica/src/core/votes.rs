@@ -35,34 +35,34 @@ pub enum VoteChange {
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Error)]
 pub enum Waits {
     /// A quorum.
-    #[error("the others are told")]
+    #[error("waiting for the change to commit")]
     Commit,
     /// One at a time.
-    #[error("another change is under way")]
+    #[error("another membership change is in progress")]
     Other,
     /// The view in which it can be done, and its first op.
-    #[error("the group goes on in a view in which members can change")]
+    #[error("waiting for a view that supports membership changes")]
     View,
     /// Who gets a vote says something.
-    #[error("replica {0} does not answer yet: start it, if it does not run")]
+    #[error("replica {0} does not answer yet: start it if it is not running")]
     Answer(ReplicaId),
     /// Some member may not understand.
-    #[error("replica {0} has not said that it knows of this: upgrade it, if it runs an earlier release")]
+    #[error("replica {0} has not reported support for this change: upgrade it if it runs an older version")]
     Release(ReplicaId),
     /// Who moves does not run.
-    #[error("replica {0} is still heard where it is: stop it there, if it runs")]
+    #[error("replica {0} still responds at its old address: stop it there")]
     Stop(ReplicaId),
     /// A new leader hears who has what.
-    #[error("a new leader looks who is there")]
+    #[error("the new leader is checking which members are reachable")]
     Others,
     /// Who was heard a moment ago may be gone.
     #[error("waiting for the members to acknowledge a new op")]
     RollCall,
     /// The leader itself gives its vote back.
-    #[error("replica {0} leads, and gives that away first")]
+    #[error("replica {0} is the leader, and is transferring leadership first")]
     Successor(ReplicaId),
     /// Who gets a vote has what the others have.
-    #[error("replica {member} lacks {ops} ops, and gets its vote once it has them")]
+    #[error("replica {member} is {ops} ops behind, and becomes a voter once it has caught up")]
     Log {
         /// The member.
         member: ReplicaId,
@@ -75,10 +75,10 @@ pub enum Waits {
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Error)]
 pub enum Obstacle {
     /// Nobody has this index.
-    #[error("there is no replica {0}: a new one comes by `member add {0} ADDRESS`")]
+    #[error("there is no replica {0}: add it with `member add {0} ADDRESS`")]
     Unknown(ReplicaId),
     /// Another member has an older cluster.toml.
-    #[error("replica {to} does not know replica {member}: `member add {member} ADDRESS` tells everybody")]
+    #[error("replica {to} does not know replica {member}: announce it with `member add {member} ADDRESS`")]
     Stranger {
         /// Who is to vote.
         member: ReplicaId,
@@ -87,8 +87,9 @@ pub enum Obstacle {
     },
     /// Too few that are there would be left.
     #[error(
-        "only {there} of {size} replicas that vote, now or then, are there, and {quorum} are needed: bring one back first. \
-         A replica that is recovering, lagging or unable to write its log does not count"
+        "only {there} of {size} voters in the old or new configuration can be reached, and {quorum} are \
+         needed: bring one back first. A replica that is recovering, lagging or unable to write its log \
+         does not count"
     )]
     Quorum {
         /// Those that can be heard and have what the others have.
@@ -99,7 +100,7 @@ pub enum Obstacle {
         quorum: usize,
     },
     /// A newcomer has the next index.
-    #[error("there is no replica {member}, and a new one would be replica {next}")]
+    #[error("there is no replica {member}; the next free ID is {next}")]
     NotNext {
         /// What was asked for.
         member: ReplicaId,
@@ -107,10 +108,10 @@ pub enum Obstacle {
         next: usize,
     },
     /// Who moves is away for a while.
-    #[error("too few would be left while replica {0} is stopped: add another one, or bring one back first")]
+    #[error("stopping replica {0} would leave no quorum: add a voter, or bring one back first")]
     Needed(ReplicaId),
     /// Somebody has to vote.
-    #[error("replica {0} is the only one that votes")]
+    #[error("replica {0} is the only voter")]
     Last(ReplicaId),
 }
 

@@ -215,7 +215,7 @@ pub enum ConfigError {
     },
     /// A host that is named in the file is not known.
     #[error(
-        "{}line {line}: no address of '{host}' is known here: {source}. Is it in DNS, or in /etc/hosts?", file_prefix(path.as_deref())
+        "{}line {line}: cannot resolve '{host}': {source}. Is it in DNS or /etc/hosts?", file_prefix(path.as_deref())
     )]
     UnknownHost {
         /// The file, where there is one.
@@ -237,7 +237,7 @@ fn file_prefix(path: Option<&Path>) -> String {
 fn read(path: &Path) -> io::Result<Vec<u8>> {
     let file = File::open(path)?;
     let too_long =
-        || io::Error::new(io::ErrorKind::FileTooLarge, "it is longer than 1 MiB, so it is no cluster.toml");
+        || io::Error::new(io::ErrorKind::FileTooLarge, "the file exceeds the 1 MiB limit for a cluster.toml");
     if file.metadata()?.len() > FILE_BYTES_MAX {
         return Err(too_long());
     }

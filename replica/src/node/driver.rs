@@ -356,8 +356,8 @@ impl<M: StateMachine> Driver<M> {
         if let Some(reason) = self.encoder.failure().or_else(|| self.storage.snapshot_failure()) {
             self.replica.on_snapshot_failed(now);
             self.inbox.events.warn(About::default(), &format!(
-                "the state cannot be written down: {reason}; members that lost theirs cannot be helped from here, and the log \
-                 on disk grows"
+                "cannot create a snapshot: {reason}; this replica cannot serve state transfers or compact \
+                 its log on disk"
             ));
         }
         Ok(events)

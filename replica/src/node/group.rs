@@ -44,7 +44,7 @@ impl Group {
     pub fn loopback(members: u8) -> io::Result<Self> {
         static GROUPS: AtomicU32 = AtomicU32::new(0);
         if !(1..=MEMBERS_MAX).contains(&members.into()) {
-            let reason = format!("{members} members; 1 to {MEMBERS_MAX} are possible");
+            let reason = format!("{members} members; a group has 1 to {MEMBERS_MAX}");
             return Err(io::Error::new(io::ErrorKind::InvalidInput, reason));
         }
         let mut refused = None;

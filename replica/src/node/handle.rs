@@ -328,7 +328,7 @@ fn live(
                 Some(Stopped::Panicked { op: driver.replica().applied().0 + 1, message: message_of(&*panic) })
             }
         };
-    let reason = stopped.as_ref().map_or_else(|| "it was asked to".to_owned(), ToString::to_string);
+    let reason = stopped.as_ref().map_or_else(|| "shutdown was requested".to_owned(), ToString::to_string);
     let reception = driver.leave();
     // First of all nothing acknowledges in its name any more.
     drop(driver);

@@ -89,7 +89,7 @@ pub enum KeyFileError {
         source: io::Error,
     },
     /// A pipe, a directory, or far too long.
-    #[error("the key file {} is {what}: `paxos-demo key new` makes one", path.display())]
+    #[error("the key file {} is {what}: create one with `paxos-demo key new`", path.display())]
     NotAFile {
         /// The file.
         path: PathBuf,
@@ -98,8 +98,8 @@ pub enum KeyFileError {
     },
     /// Others may read or write it.
     #[error(
-        "the key file {} is open to others (mode {mode:04o}): whoever reads it can speak for the group; \
-         chmod 600 {}, and if somebody may have read it, change the key",
+        "the key file {} is accessible to other users (mode {mode:04o}), who could impersonate members; \
+         run chmod 600 {}, and rotate the key if it may have been read",
         path.display(), path.display()
     )]
     Exposed {
@@ -127,7 +127,7 @@ pub enum KeyFileError {
         reason: String,
     },
     /// The kernel gave no random bytes.
-    #[error("no random bytes from the kernel: {0}")]
+    #[error("cannot get random bytes from the kernel: {0}")]
     Random(#[from] getrandom::Error),
 }
 
@@ -183,7 +183,7 @@ fn read(mut file: File) -> io::Result<Zeroizing<Vec<u8>>> {
     file.read_exact(&mut bytes)?;
     if file.read(&mut [0])? != 0 {
         return Err(io::Error::other(
-            "it grew while it was read; replace it by a whole one (`paxos-demo key`)",
+            "the file grew while it was being read; replace it atomically (`paxos-demo key`)",
         ));
     }
     Ok(bytes)
@@ -197,8 +197,8 @@ fn open(path: &Path) -> Result<(File, (u32, u32)), KeyFileError> {
     // Of what was opened, not of what the name may mean by now.
     let about = file.metadata().map_err(failed)?;
     let what = match () {
-        () if !about.is_file() => Some("no regular file"),
-        () if about.len() > FILE_BYTES_MAX => Some("far too long"),
+        () if !about.is_file() => Some("not a regular file"),
+        () if about.len() > FILE_BYTES_MAX => Some("too large"),
         () => None,
     };
     if let Some(what) = what {

@@ -35,7 +35,7 @@ pub fn load(path: &Path, data_dir: Option<&Path>, mut tell: impl FnMut(&str)) ->
             |host: &str| hosts::system(host).or_else(|error| book.get(host).cloned().ok_or(error));
         match Group::load_with(path, &mut look_up) {
             Err(error @ ConfigError::UnknownHost { .. }) => {
-                let text = format!("{error} This replica waits for it");
+                let text = format!("{error} This replica waits until the name resolves");
                 if told != text {
                     tell(&text);
                     told = text;

@@ -24,7 +24,7 @@ use crate::storage::{self, Empty, MemoryStorage, StorageError};
 #[non_exhaustive]
 pub enum OpenError {
     /// The index is not in the configuration.
-    #[error("there is no member {id}: the configuration names 0 to {}", members - 1)]
+    #[error("there is no member {id}: the configuration lists members 0 to {}", members - 1)]
     NoSuchMember {
         /// The index.
         id: u8,
@@ -32,7 +32,7 @@ pub enum OpenError {
         members: usize,
     },
     /// A durability that needs a directory.
-    #[error("durability {0} keeps its log in a directory: name one")]
+    #[error("durability {0} needs a data directory")]
     NoDirectory(Durability),
     /// The key file is wrong.
     #[error(transparent)]
@@ -50,7 +50,7 @@ pub enum OpenError {
     #[error(transparent)]
     Driver(#[from] DriverError),
     /// Its thread, or the descriptor that wakes it.
-    #[error("cannot start its thread: {0}")]
+    #[error("cannot start the replica's thread: {0}")]
     Thread(std::io::Error),
 }
 

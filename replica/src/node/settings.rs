@@ -40,18 +40,20 @@ pub(super) enum Refused {
     File(#[from] ConfigError),
     #[error("{0} cannot change while a group runs")]
     Fixed(&'static str),
-    #[error("{0} changes only when this replica starts")]
+    #[error("changing {0} requires a restart of this replica")]
     AtStart(&'static str),
     #[error(
-        "replica {member} has the address {to}, and the group knows it by {first}: add `first_address = \"{first}\"` to its entry"
+        "replica {member} has the address {to}, but the group identifies it by {first}: add \
+         `first_address = \"{first}\"` to its entry"
     )]
     Unknown { member: usize, to: SocketAddr, first: String },
     #[error(
-        "heartbeat_interval_ms = {heartbeat_ms} does not go with leader_timeout_ms = {timeout_ms}, which two replicas would have until all \
-         have read their files: change one on all of them, then the other"
+        "heartbeat_interval_ms = {heartbeat_ms} is incompatible with leader_timeout_ms = {timeout_ms}, \
+         and both would be in use until all replicas have reloaded: change one setting on all replicas, \
+         then the other"
     )]
     TwoSteps { heartbeat_ms: u64, timeout_ms: u64 },
-    #[error("the host of this replica is {0} now: the others reach it once it is started again")]
+    #[error("this replica's host name now resolves to {0}: restart it so that the others can reach it")]
     Elsewhere(IpAddr),
     #[error(transparent)]
     Endpoint(#[from] electrode::Error),
@@ -170,7 +172,7 @@ impl SettingsSource {
             // There is always a bound, and the one by default is found at the start.
             None => {
                 if self.current.state_bytes_max.is_some() {
-                    changes.push("state_bytes_max stays until the next start".into());
+                    changes.push("state_bytes_max is unchanged until the next restart".into());
                 }
                 new.state_bytes_max = self.current.state_bytes_max;
             }
@@ -183,11 +185,11 @@ impl SettingsSource {
 
 fn check(old: &ClusterConfig, new: &ClusterConfig, me: ReplicaId) -> Result<(), Refused> {
     let fixed = [
-        ("the number of replicas with a vote", old.voters() != new.voters()),
+        ("the number of voters", old.voters() != new.voters()),
         ("group", old.group != new.group),
         ("log_slots", old.log_slots != new.log_slots),
         ("payload_bytes_max", old.payload_bytes_max != new.payload_bytes_max),
-        ("whether there is a key_file", old.key_file.is_some() != new.key_file.is_some()),
+        ("the presence of key_file", old.key_file.is_some() != new.key_file.is_some()),
     ];
     if let Some((what, _)) = fixed.into_iter().find(|(_, differs)| *differs) {
         return Err(Refused::Fixed(what));
@@ -198,7 +200,7 @@ fn check(old: &ClusterConfig, new: &ClusterConfig, me: ReplicaId) -> Result<(), 
         return Err(Refused::TwoSteps { heartbeat_ms, timeout_ms });
     }
     let at_start = [
-        ("a list of replicas from which one was taken out", old.observers > new.observers),
+        ("the replica list by removing an entry", old.observers > new.observers),
         ("this replica's own address", old.replicas.get(me.index()) != new.replicas.get(me.index())),
         ("key_file", old.key_file != new.key_file),
         ("client_key_file", old.client_key_file != new.client_key_file),
@@ -236,7 +238,7 @@ fn other_timeouts(old: &Timeouts, new: &Timeouts) -> Vec<String> {
         let of_clients = matches!(&*name, "client_retry_ms" | "request_timeout_ms");
         format!(
             "{name} = {value}{}",
-            if of_clients { " (for clients, and this process, once they start)" } else { "" }
+            if of_clients { " (applies to clients and this process at their next start)" } else { "" }
         )
     };
     fields(new).into_iter().filter(differs).map(said).collect()
@@ -266,7 +268,7 @@ mod tests {
         assert_eq!(refusal(|file| moved(file) + "first_address = \"10.0.0.2:7100\"\n"), None);
         let own = "address = \"10.0.0.9:7100\"\nfirst_address = \"10.0.0.1:7100\"";
         let refused = refusal(|file| file.replace("address = \"10.0.0.1:7100\"", own)).unwrap();
-        assert_eq!(refused, "this replica's own address changes only when this replica starts");
+        assert_eq!(refused, "changing this replica's own address requires a restart of this replica");
     }
 
     #[test]
@@ -277,7 +279,7 @@ mod tests {
             "leader_timeout_ms = 5000\nheartbeat_interval_ms = 2000",
             "leader_timeout_ms = 60\nheartbeat_interval_ms = 5",
         ] {
-            assert!(with(lines).unwrap().ends_with("change one on all of them, then the other"));
+            assert!(with(lines).unwrap().ends_with("change one setting on all replicas, then the other"));
         }
     }
 

@@ -12,7 +12,7 @@ pub(super) fn decode(bytes: &[u8]) -> Result<&str, Flaw> {
     }
     let text = std::str::from_utf8(bytes).map_err(|error| {
         let before = &bytes[..error.valid_up_to()];
-        (line_after(before), "is no text: save the file as UTF-8".to_owned())
+        (line_after(before), "invalid UTF-8: save the file as UTF-8".to_owned())
     })?;
     Ok(text.strip_prefix('\u{feff}').unwrap_or(text))
 }
@@ -33,7 +33,7 @@ pub(super) fn invisible(text: &str) -> Option<Flaw> {
             _ if is_invisible(char) => {
                 let name = if char == '\u{a0}' { "a non-breaking space" } else { "an invisible character" };
                 let reason = format!(
-                    "{name} (U+{:04X}) stands outside of a string: delete it, or type a space in its place",
+                    "{name} (U+{:04X}) appears outside a string: delete it, or replace it with a space",
                     u32::from(char)
                 );
                 return Some((line_after(&text.as_bytes()[..at]), reason));

@@ -43,10 +43,10 @@ where
     let damaged = |reason| StorageError::Damaged { path: files.path(name), offset: 0, reason };
     let contents: Contents<T> = serde_json::from_slice(&bytes).map_err(|e| damaged(e.to_string()))?;
     if !schemas.contains(&contents.schema) {
-        return Err(damaged(format!("schema {}, this program writes {}", contents.schema, schemas.end())));
+        return Err(damaged(format!("unsupported schema {}, expected {}", contents.schema, schemas.end())));
     }
     if contents.crc32c != checksum(&contents.state) {
-        return Err(damaged("checksum wrong".into()));
+        return Err(damaged("checksum mismatch".into()));
     }
     Ok(Some(contents.state))
 }

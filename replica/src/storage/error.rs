@@ -14,8 +14,8 @@ use electrode::types::{OpNumber, ReplicaId};
 pub enum StorageError {
     /// A file operation failed. After a failed fsync nobody knows what is on disk, so it is never repeated.
     #[error(
-        "{what} {}: {source}; the replica stops, since what it would acknowledge might not be on disk: is the \
-         directory writable, is the disk full or failing?", path.display()
+        "{what} {}: {source}; the replica stops because it cannot guarantee durability: is the directory \
+         writable, is the disk full or failing?", path.display()
     )]
     Io {
         /// The operation.
@@ -27,7 +27,8 @@ pub enum StorageError {
     },
     /// A file stands where the directory should be.
     #[error(
-        "{} cannot be a data directory, since {} is a file: name a directory, or one that is still to be made",
+        "{} cannot be a data directory, because {} is a file: specify a directory or a path that does not \
+         exist yet",
         path.display(), file.display()
     )]
     NoDirectory {
@@ -46,8 +47,9 @@ pub enum StorageError {
     },
     /// Nothing says who this replica was (D6).
     #[error(
-        "{} does not exist. If replica {id} has never run, start it once with --bootstrap. If it has, bring back its data \
-         directory; if that is lost for good, start it once with --replace, and the others give it what it had", path.display()
+        "{} does not exist. If replica {id} has never run, start it once with --bootstrap. Otherwise \
+         restore its data directory; if that is permanently lost, start it once with --replace to fetch \
+         the state from the others", path.display()
     )]
     NoState {
         /// Index of the replica.
@@ -57,8 +59,8 @@ pub enum StorageError {
     },
     /// A log without the state file that belongs to it.
     #[error(
-        "{} holds a log without the replica.json that belongs to it: a file was lost, and --bootstrap does not \
-         help; bring back the file, or choose an empty directory if the log is not needed", path.display()
+        "{} holds a log, but its replica.json is missing, and --bootstrap cannot repair that; restore the \
+         file, or use an empty directory if the log is not needed", path.display()
     )]
     OrphanLog {
         /// The directory.
@@ -66,15 +68,15 @@ pub enum StorageError {
     },
     /// A state file without its log.
     #[error(
-        "{} was made with durability disk or process but holds no log: files were lost, and with them acknowledged \
-         writes; bring back the directory", path.display()
+        "{} was created with durability disk or process but holds no log: files with acknowledged writes \
+         are missing; restore the directory, or start once with an empty one and --replace", path.display()
     )]
     NoLog {
         /// The directory.
         path: PathBuf,
     },
     /// The directory of another replica.
-    #[error("{} belongs to replica {found}, this is replica {expected}: check --id and --data-dir", path.display())]
+    #[error("{} belongs to replica {found}, but this is replica {expected}: check --id and --data-dir", path.display())]
     WrongReplica {
         /// The file that says so.
         path: PathBuf,
@@ -85,10 +87,10 @@ pub enum StorageError {
     },
     /// The directory of another group, or of this one with another configuration.
     #[error(
-        "{} was written under another configuration (hash {found:016x}, now {expected:016x}): start with the \
-         configuration file that it was made with. A replica that only has another address now keeps its old one there as \
-         `first_address`. If the group was founded anew (`adopt`), do not go back: this directory is of the old one, so move it away, \
-         and start with an empty one and --bootstrap", path.display()
+        "{} was written under a different configuration (hash {found:016x}, now {expected:016x}): start \
+         with the original configuration file. If only a replica's address changed, keep the old one as \
+         `first_address`. If the group was re-created (`adopt`), keep the new file: move this obsolete \
+         directory aside, and start with an empty one and --bootstrap", path.display()
     )]
     WrongConfig {
         /// The file that says so.
@@ -100,8 +102,8 @@ pub enum StorageError {
     },
     /// A directory of another durability mode.
     #[error(
-        "{} was made with durability {found}, not {expected}: the mode of a group cannot change, choose \
-         another directory or the old mode", path.display()
+        "{} was created with durability {found}, not {expected}: a group's durability cannot change; use \
+         the original mode or another directory", path.display()
     )]
     WrongDurability {
         /// The file that says so.
@@ -112,12 +114,12 @@ pub enum StorageError {
         expected: Durability,
     },
     /// A mode that this kind of directory cannot have.
-    #[error("durability {0} needs a directory of this machine's file system")]
+    #[error("durability {0} needs a directory on this host's file system")]
     Unsupported(Durability),
     /// Bytes that were on disk are no longer what they were.
     #[error(
-        "{} is damaged at byte {offset} ({reason}). What this replica acknowledged may be gone: start it from a \
-         good copy of its directory, not from this one", path.display()
+        "{} is damaged at byte {offset} ({reason}). This replica may have lost acknowledged writes: move \
+         its directory aside, and start it once with an empty one and --replace", path.display()
     )]
     Damaged {
         /// The file.
@@ -139,8 +141,8 @@ pub enum StorageError {
     },
     /// The directory of another state machine.
     #[error(
-        "{} belongs to another state machine than `{expected}` ({evidence}). Open it with the program that wrote it. If its group \
-         has lost a majority, `paxos-demo recover` restarts it in place", path.display()
+        "{} belongs to a state machine other than `{expected}` ({evidence}). Open it with the program \
+         that wrote it. If its group has lost a majority, `paxos-demo recover` restarts it in place", path.display()
     )]
     WrongMachine {
         /// The directory.

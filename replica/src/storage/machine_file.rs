@@ -36,7 +36,7 @@ pub fn check_machine(dir: &Path, machine: &impl StateMachine, log: &[LogEntry]) 
             format!("{FILE} names `{recorded}`")
         }
         _ if recognizes(machine, log) => return Ok(()),
-        _ => "the commands in its log have another format".into(),
+        _ => "the commands in its log have a different format".into(),
     };
     Err(StorageError::WrongMachine { path: dir.to_owned(), expected, evidence })
 }

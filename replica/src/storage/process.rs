@@ -100,7 +100,7 @@ fn remove(log: &Path) -> Result<(), StorageError> {
 }
 
 fn kernel(log: &Path, error: electrode::Error) -> StorageError {
-    StorageError::io("reading the kernel's log", log.to_owned())(std::io::Error::other(error))
+    StorageError::io("reading the pinned log", log.to_owned())(std::io::Error::other(error))
 }
 
 /// Opens the directory with all that was acknowledged from it, or has the replica recover. The kernel's part of the log is in
@@ -192,7 +192,8 @@ pub(super) fn last_op(snapshot: Option<&(OpNumber, Bytes)>, log: &[LogEntry]) ->
 
 pub(super) fn tail_lost(dir: &Path) -> String {
     format!(
-        "{}: the machine was restarted, or the pinned log was removed: the writes that this replica acknowledged last may be missing",
+        "{}: the host rebooted, or the pinned log was removed: the writes that this replica acknowledged \
+         last may be missing",
         dir.display()
     )
 }

@@ -131,7 +131,11 @@ impl StateFile {
         }
         // Here, and not when the next life begins: by then the end of the log may have been repaired.
         if found.incarnation == u32::MAX {
-            return Err(StorageError::Damaged { path, offset: 0, reason: "no incarnation is left".into() });
+            return Err(StorageError::Damaged {
+                path,
+                offset: 0,
+                reason: "incarnation numbers are exhausted".into(),
+            });
         }
         Ok(())
     }

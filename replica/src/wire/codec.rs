@@ -18,13 +18,13 @@ const CONFIG: Configuration<LittleEndian, Varint, Limit<MESSAGE_BYTES_MAX>> =
 #[derive(Debug, Error)]
 pub enum CodecError {
     /// Longer than any message.
-    #[error("message between replicas of {0} bytes, at most {MESSAGE_BYTES_MAX} are possible")]
+    #[error("peer message of {0} bytes exceeds the limit of {MESSAGE_BYTES_MAX}")]
     TooLong(usize),
     /// Not what bincode writes.
-    #[error("message between replicas is malformed: {0}")]
+    #[error("malformed peer message: {0}")]
     Malformed(#[from] bincode::error::DecodeError),
     /// Bytes behind the message.
-    #[error("{0} bytes follow a message between replicas")]
+    #[error("{0} trailing bytes after a peer message")]
     Trailing(usize),
 }
 

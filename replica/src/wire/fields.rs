@@ -14,7 +14,7 @@ pub enum MessageError {
     #[error("unknown tag {0}")]
     UnknownTag(u8),
     /// The fixed part is cut short.
-    #[error("{what} needs {need} bytes, {have} are there")]
+    #[error("{what} needs {need} bytes, but has {have}")]
     Truncated {
         /// What was being read.
         what: &'static str,
@@ -24,7 +24,7 @@ pub enum MessageError {
         have: usize,
     },
     /// A length field disagrees with the datagram.
-    #[error("{what} announces {declared} bytes, {actual} follow")]
+    #[error("{what} declares {declared} bytes, but {actual} follow")]
     Length {
         /// What was being read.
         what: &'static str,
@@ -40,7 +40,7 @@ pub enum MessageError {
     #[error("unknown reply status {0}")]
     UnknownStatus(u8),
     /// A part of a command that cannot be.
-    #[error("part {part} of {parts} parts")]
+    #[error("invalid fragment {part} of {parts}")]
     Part {
         /// Its number, from 0.
         part: u16,
@@ -48,7 +48,7 @@ pub enum MessageError {
         parts: u16,
     },
     /// A part that is not within its whole.
-    #[error("a part at offset {offset} of {total_bytes} bytes does not lie within them")]
+    #[error("fragment at offset {offset} is out of bounds for {total_bytes} bytes")]
     Beyond {
         /// Where it begins.
         offset: u32,

@@ -339,15 +339,17 @@ impl fmt::Display for Refusal {
             ),
             Self::Restarted { known } => write!(
                 f,
-                "this replica is known as incarnation {known}, and does not remember that: its data directory was lost or another one \
-                 given, and with it what it acknowledged. Give it its directory back. If that is lost for good, start it once with an \
-                 empty one and --replace (if this was such a start, do it again in a minute). If a majority's directories are lost, \
-                 `paxos-demo adopt` makes a new group of what one of the others has"
+                "the group knows this replica as incarnation {known}, but its data directory has no \
+                 record of that, so acknowledged writes may be missing. Start it with its original \
+                 directory. If that is permanently lost, start it once with an empty one and --replace \
+                 (if you just did, retry in a minute). If half or more of the directories are lost, also \
+                 run `paxos-demo recover`; with durability memory, `paxos-demo adopt` builds a new store \
+                 from a survivor instead"
             ),
             Self::ConfigMismatch { theirs, yours } => write!(
                 f,
-                "configurations differ (hash {theirs:#018x} there, {yours:#018x} here): \
-                 give all replicas the same file"
+                "configurations differ (remote hash {theirs:#018x}, local hash {yours:#018x}): give all \
+                 replicas the same cluster.toml"
             ),
         }
     }

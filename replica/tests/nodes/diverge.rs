@@ -51,7 +51,7 @@ fn start(group: &Group, id: u8, dir: &Path, first: bool, warnings: &Sender<(u8, 
         .bootstrap(first)
         .notices(move |notice| {
             if let Notice::Warning(warning) = notice
-                && warning.contains("differ since")
+                && warning.contains("diverged from its leader")
             {
                 // The test may be over.
                 let _ = warnings.send((id, warning.to_owned()));
@@ -82,11 +82,8 @@ fn misbehave(nodes: &[Node<Counter>], warnings: &Receiver<(u8, String)>) {
     let mut told = Vec::new();
     while told.len() < nodes.len() - 1 {
         let (id, warning) = warnings.recv_timeout(LIMIT).expect("each follower compares");
-        assert!(
-            warning.contains(&format!("differ since op {op}:")),
-            "replica {id}, not of op {op}: {warning}"
-        );
-        assert!(warning.contains(&format!("replica {id} and replica ")), "{warning}");
+        assert!(warning.contains(&format!(", at op {op}:")), "replica {id}, not of op {op}: {warning}");
+        assert!(warning.contains(&format!("replica {id} diverged from its leader, replica ")), "{warning}");
         told.push(id);
     }
     told.sort_unstable();

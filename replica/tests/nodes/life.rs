@@ -21,7 +21,7 @@ fn a_panic_of_the_application_ends_that_member_and_nobody_else() {
     );
     while pollster::block_on(watch.changed()).is_some() {}
     let refused = nodes[2].write("home".into()).wait().unwrap_err();
-    assert!(refused.to_string().starts_with("not applied: it has stopped"), "{refused}");
+    assert!(refused.to_string().starts_with("not applied: the node or client has stopped"), "{refused}");
     assert!(refused.to_string().contains("a visit to"), "it says why, whenever it is asked: {refused}");
     assert_eq!(format!("{refused:?}"), refused.to_string(), "what `main` prints is for people");
     assert_eq!(nodes[1].write("home".into()).wait(), Ok(2), "the others go on");

@@ -76,7 +76,7 @@ fn log_is_kept(durability: Durability, members: u8) {
         assert_eq!(nodes[0].0.write("x".repeat(1_000_000)).wait(), Ok(write));
     }
     for (_, warnings) in &nodes {
-        wait_for_warning(warnings, &["cannot be decoded", "the log on disk grows"]);
+        wait_for_warning(warnings, &["cannot be decoded", "compact its log on disk"]);
     }
     drop(nodes);
     for (node, _) in &start(false) {

@@ -35,7 +35,7 @@ impl Grace {
             let outer = create(libbpf_sys::BPF_MAP_TYPE_ARRAY_OF_MAPS, 4, Some(&inner))?;
             Ok(Self { inner, outer })
         };
-        make().map_err(Error::io("making the maps of the grace period"))
+        make().map_err(Error::io("creating the BPF maps for the grace period"))
     }
 
     /// Returns after one grace period. An update of a map of maps waits for one, so that no program still sees

@@ -72,13 +72,13 @@ impl Hooks {
         let reason = if gone == [false; 2] {
             let now = find().ok().filter(|now| now.index != self.interface.index)?;
             gone = [true, self.tx.is_some()];
-            format!("the address of this replica is on {} now, and no longer on {name}", now.name)
+            format!("this replica's address moved to {} from {name}", now.name)
         } else if !self.interface.exists() {
-            format!("{name} was removed, or made again, and the programs went with it")
+            format!("{name} was removed or re-created, which detached the eBPF programs")
         } else {
-            format!("somebody took the kernel's programs off {name}")
+            format!("another process detached the eBPF programs from {name}")
         };
-        let later = |why: &str| format!("{reason}; they come back when this replica is started again{why}");
+        let later = |why: &str| format!("{reason}; restart this replica to reattach the programs{why}");
         if self.tc == TcMechanism::Clsact {
             return Some(Reattached { reason: later(""), to: None });
         }
@@ -86,7 +86,7 @@ impl Hooks {
         let interface = find().ok()?;
         Some(match self.attach_to(interface, gone) {
             Ok(()) => Reattached {
-                reason: format!("{reason}; they are attached again"),
+                reason: format!("{reason}; the programs were reattached"),
                 to: Some(self.interface.clone()),
             },
             Err(error) => Reattached { reason: later(&format!(" ({error})")), to: None },

@@ -82,7 +82,7 @@ pub(crate) fn check(dir: &Path) -> Result<()> {
 
 fn unavailable(dir: &Path, reason: &str) -> Error {
     Error::Unavailable {
-        reason: format!("the log cannot be kept in {}: {reason}", dir.display()),
+        reason: format!("the log cannot be pinned in {}: {reason}", dir.display()),
         hint: "run `mount -t bpf bpf /sys/fs/bpf` on the host, and give the replica's user write access. In a container, \
                bind-mount the host's /sys/fs/bpf: a BPF file system mounted inside the container loses the log when the container exits"
             .into(),
@@ -115,10 +115,11 @@ pub(crate) fn is_in_use(dir: &Path) -> bool {
 /// there that could say what it logged.
 pub(crate) fn take(dir: &Path, from: OpNumber, view: View, sink: &mut dyn FnMut(Logged<'_>)) -> Result<bool> {
     // Who may not look does not know.
-    if !dir.join(CONTROL).try_exists().map_err(Error::io("looking for the kept log"))? {
+    if !dir.join(CONTROL).try_exists().map_err(Error::io("looking for the pinned log"))? {
         return Ok(false);
     }
-    let map = |name| MapHandle::from_pinned_path(dir.join(name)).map_err(|e| failed("open the kept log", &e));
+    let map =
+        |name| MapHandle::from_pinned_path(dir.join(name)).map_err(|e| failed("open the pinned log", &e));
     let left = Left { control: Control::new(map(CONTROL)?)?, slots: Slots::new(map(SLOTS)?)? };
     shared::freeze(&left);
     let since = Instant::now();
@@ -152,7 +153,7 @@ pub(crate) fn remove(dir: &Path) -> Result<()> {
         fs::remove_dir(dir)
     };
     match remove() {
-        Err(e) if e.kind() != io::ErrorKind::NotFound => Err(Error::io("removing a kept log")(e)),
+        Err(e) if e.kind() != io::ErrorKind::NotFound => Err(Error::io("removing a pinned log")(e)),
         _ => Ok(()),
     }
 }

@@ -196,12 +196,12 @@ impl Ebpf {
         bell.add(&maps.bell, |_| 0).map_err(|e| Error::Kernel {
             what: "map the doorbell".into(),
             reason: e.to_string(),
-            hint: "`elecctl doctor` tells what this kernel can do".into(),
+            hint: "`elecctl doctor` shows what this kernel supports".into(),
         })?;
         let bell = bell.build().map_err(|e| Error::Kernel {
             what: "map the doorbell".into(),
             reason: e.to_string(),
-            hint: "`elecctl doctor` tells what this kernel can do".into(),
+            hint: "`elecctl doctor` shows what this kernel supports".into(),
         })?;
 
         let mut ebpf = Self {

@@ -79,13 +79,14 @@ pub(crate) fn failed(what: &str, error: &libbpf_rs::Error) -> Error {
     let hint = match error.kind() {
         // The verifier's refusal has the number of a missing permission, and is none.
         _ if printed.contains(VERIFIER_LOG) => {
-            "this kernel's verifier refuses the programs, which is a mistake of theirs: please report it with these \
-             lines; backend `udp` needs none of it"
+            "this kernel's verifier rejects the programs, which is a bug in Electrode: please report it \
+             with this output; backend `udp` works without eBPF"
         }
         libbpf_rs::ErrorKind::PermissionDenied => {
-            "run as root, or grant CAP_BPF, CAP_NET_ADMIN and CAP_PERFMON; `elecctl doctor` tells what is missing"
+            "run as root, or grant CAP_BPF, CAP_NET_ADMIN and CAP_PERFMON; `elecctl doctor` shows what is \
+             missing"
         }
-        _ => "`elecctl doctor` tells what this kernel can do; backend `udp` needs none of it",
+        _ => "`elecctl doctor` shows what this kernel supports; backend `udp` works without eBPF",
     };
     Error::Kernel { what: what.into(), reason, hint: hint.into() }
 }
@@ -136,7 +137,9 @@ impl Object {
 
 impl Maps {
     fn of(skel: &ElectrodeSkel<'_>) -> Result<Self> {
-        let map = |m: &libbpf_rs::Map<'_>| MapHandle::try_from(m).map_err(|e| failed("keep a BPF map", &e));
+        let map = |m: &libbpf_rs::Map<'_>| {
+            MapHandle::try_from(m).map_err(|e| failed("duplicate a BPF map handle", &e))
+        };
         let maps = &skel.maps;
         Ok(Self {
             control: map(&maps.elec_control)?,

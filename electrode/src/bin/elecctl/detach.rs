@@ -12,7 +12,7 @@ pub fn run(out: &mut dyn Write, kept_logs: bool) -> Result<bool, Failure> {
         writeln!(out, "removed  {attachment}")?;
     }
     for interface in &done.qdiscs_removed {
-        writeln!(out, "removed  {interface}: clsact qdisc, which nothing was left on")?;
+        writeln!(out, "removed  {interface}: empty clsact qdisc")?;
     }
     for (attachment, reason) in &done.kept {
         writeln!(out, "kept     {attachment}: {reason}")?;
@@ -27,11 +27,12 @@ pub fn run(out: &mut dyn Write, kept_logs: bool) -> Result<bool, Failure> {
         let path = log.path.display();
         if kept_logs {
             electrode::kept::remove(&log.path)?;
-            writeln!(out, "removed  {path}: log of a dead replica")?;
+            writeln!(out, "removed  {path}: pinned log of a stopped replica")?;
         } else {
             writeln!(
                 out,
-                "kept     {path}: log of a dead replica, which takes it when it starts again; --kept-logs removes it"
+                "kept     {path}: pinned log of a stopped replica, which needs it to restart; --kept-logs \
+                 removes it"
             )?;
         }
     }
@@ -40,5 +41,5 @@ pub fn run(out: &mut dyn Write, kept_logs: bool) -> Result<bool, Failure> {
 
 #[cfg(not(feature = "ebpf"))]
 pub fn run(_out: &mut dyn Write, _kept_logs: bool) -> Result<bool, Failure> {
-    Err("this build has no kernel programs, and attaches none; build with feature `ebpf`".into())
+    Err("this build has no eBPF programs; build with feature `ebpf`".into())
 }

@@ -1,4 +1,4 @@
-//! `elecctl`: what this machine can do, what Electrode has attached, and removing what a crash left.
+//! `elecctl`: checks eBPF support, lists Electrode's attached programs and cleans up after crashes.
 
 mod detach;
 mod doctor;
@@ -18,11 +18,11 @@ type Failure = Box<dyn std::error::Error>;
 /// Exit codes: 0 done, 1 failed, 2 wrong use.
 const EXIT_FAILED: u8 = 1;
 
-/// Looks at Electrode's programs in the kernel, and cleans up after crashes.
+/// Inspects Electrode's eBPF programs and cleans up after crashes.
 #[derive(Parser)]
 #[command(name = "elecctl", version)]
 struct Cli {
-    /// Look at another network namespace, e.g. /proc/PID/ns/net of a replica or /run/netns/NAME.
+    /// Inspect another network namespace, e.g. /proc/PID/ns/net of a replica or /run/netns/NAME.
     #[arg(long, global = true, value_name = "PATH")]
     netns: Option<PathBuf>,
     #[command(subcommand)]
@@ -31,36 +31,37 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Tells what this machine can do, which backend `auto` would choose, and why.
+    /// Shows what this host supports, which backend `auto` would choose, and why.
     Doctor {
-        /// As JSON.
+        /// Print JSON.
         #[arg(long)]
         json: bool,
-        /// This interface alone.
+        /// Check only this interface.
         #[arg(long, value_name = "IF")]
         interface: Option<String>,
     },
-    /// Lists what is attached now: hooks, programs, owners, gates, counters.
+    /// Lists the attached programs with their hooks, owners, gates and counters.
     Status {
-        /// As JSON.
+        /// Print JSON.
         #[arg(long)]
         json: bool,
     },
-    /// Shows what the attached programs do, live, until Ctrl-C.
+    /// Shows live packet rates of the attached programs until Ctrl-C.
     Watch {
-        /// As JSON, one document a line.
+        /// Print one JSON document per line.
         #[arg(long)]
         json: bool,
-        /// End after so many looks.
+        /// Exit after N samples.
         #[arg(long, value_name = "N")]
         count: Option<u64>,
-        /// Time between two looks.
+        /// Interval between samples.
         #[arg(long, value_name = "MS", default_value_t = 1000, value_parser = clap::value_parser!(u64).range(10..))]
         interval_ms: u64,
     },
-    /// Removes clsact filters that a crashed process left; never anything that is somebody's.
+    /// Removes clsact filters left by a crashed process. Never removes a filter that is in use.
     Detach {
-        /// Also what dead replicas with durability `process` acknowledged last: for replicas that will not start again.
+        /// Also remove the pinned logs of stopped replicas (durability `process`). They hold acknowledged
+        /// writes, so use this only for replicas that will never start again.
         #[arg(long)]
         kept_logs: bool,
     },

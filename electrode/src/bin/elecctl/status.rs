@@ -18,8 +18,8 @@ pub fn run(out: &mut dyn Write, json: bool) -> Result<(), Failure> {
     if endpoints.is_empty() {
         writeln!(
             out,
-            "nothing of Electrode is attached in this network namespace; replicas in namespaces of their own \
-             show up with --netns /proc/PID/ns/net"
+            "no Electrode programs are attached in this network namespace; use --netns /proc/PID/ns/net \
+             for a replica in another namespace"
         )?;
     }
     if !endpoints.is_empty() {
@@ -29,14 +29,14 @@ pub fn run(out: &mut dyn Write, json: bool) -> Result<(), Failure> {
         write!(out, "{}", text::endpoint(endpoint))?;
     }
     for log in &logs {
-        writeln!(out, "kept log  {}", text::log(log))?;
+        writeln!(out, "pinned log  {}", text::log(log))?;
     }
     Ok(())
 }
 
 #[cfg(not(feature = "ebpf"))]
 pub fn run(_out: &mut dyn Write, _json: bool) -> Result<(), Failure> {
-    Err("this build has no kernel programs, and attaches none; build with feature `ebpf`".into())
+    Err("this build has no eBPF programs; build with feature `ebpf`".into())
 }
 
 /// What people read.
@@ -61,11 +61,11 @@ pub mod text {
         let Some(gate) = gate else { return "unknown".into() };
         let lease = match gate.lease_ms {
             None => String::new(),
-            Some(left) if left > 0 => format!(", lease for {left} ms more"),
-            Some(_) => ", lease has run out: nothing is acknowledged".into(),
+            Some(left) if left > 0 => format!(", lease expires in {left} ms"),
+            Some(_) => ", lease expired: the kernel acknowledges nothing".into(),
         };
         let Gate { state, epoch, view, leader, op, .. } = gate;
-        format!("{state}, epoch {epoch}, view {view} of member {leader}, tail {op}{lease}")
+        format!("{state}, epoch {epoch}, view {view}, leader {leader}, tail {op}{lease}")
     }
 
     /// Counters that are not zero.
@@ -83,15 +83,15 @@ pub mod text {
             owners.processes.iter().map(|p| format!("process {} ({})", p.pid, p.name)).collect();
         match (names.is_empty(), owners.unreadable) {
             (false, _) => names.join(", "),
-            (true, 0) => "nobody: its process is gone; `elecctl detach` removes it".into(),
-            (true, n) => format!("not found ({n} processes cannot be looked into; run as root)"),
+            (true, 0) => "none: the process has exited; `elecctl detach` removes its programs".into(),
+            (true, n) => format!("not found ({n} processes cannot be inspected; run as root)"),
         }
     }
 
     /// A log that outlives its process.
     pub fn log(log: &KeptLog) -> String {
         let whose =
-            if log.in_use { "in use" } else { "of a dead replica, which takes it when it starts again" };
+            if log.in_use { "in use" } else { "left by a stopped replica, which needs it to restart" };
         format!("{}: {whose}", log.path.display())
     }
 
@@ -144,10 +144,7 @@ pub mod text {
             };
             let text = super::endpoint(&endpoint);
             assert!(text.contains("elecctl detach"), "{text}");
-            assert!(
-                text.contains("follow, epoch 2, view 7 of member 1, tail 40, lease has run out"),
-                "{text}"
-            );
+            assert!(text.contains("follow, epoch 2, view 7, leader 1, tail 40, lease expired"), "{text}");
             assert!(text.contains("tx_ack 40") && !text.contains("drop_vote"), "{text}");
         }
     }

@@ -27,7 +27,7 @@ pub fn run(out: &mut dyn Write, json: bool, count: Option<u64>, interval: Durati
 
 #[cfg(not(feature = "ebpf"))]
 pub fn run(_: &mut dyn Write, _: bool, _: Option<u64>, _: Duration) -> Result<(), Failure> {
-    Err("this build has no kernel programs, and attaches none; build with feature `ebpf`".into())
+    Err("this build has no eBPF programs; build with feature `ebpf`".into())
 }
 
 /// What has changed between two looks.
@@ -109,7 +109,7 @@ mod rates {
             if self.endpoints.is_empty() {
                 let _ = writeln!(
                     text,
-                    "{time:>6.1} s  nothing of Electrode is attached in this network namespace"
+                    "{time:>6.1} s  no Electrode programs are attached in this network namespace"
                 );
             }
             for (endpoint, rates) in &self.endpoints {
@@ -159,7 +159,7 @@ mod rates {
         let seen = rates.iter().filter(|(_, rate)| *rate > 0.0);
         let seen: Vec<_> =
             seen.map(|(verdict, rate)| format!("{} {}", verdict.name(), number(*rate))).collect();
-        if seen.is_empty() { "nothing since".into() } else { format!("a second: {}", seen.join(", ")) }
+        if seen.is_empty() { "no packets".into() } else { format!("per second: {}", seen.join(", ")) }
     }
 
     #[cfg(test)]
@@ -184,11 +184,11 @@ mod rates {
 
         #[test]
         fn a_rate_is_the_difference_a_second() {
-            assert_eq!(said(50, Some(20), 1000), "a second: tx_ack 30");
-            assert_eq!(said(50, Some(20), 100), "a second: tx_ack 300");
-            assert_eq!(said(21, Some(20), 2000), "a second: tx_ack 0.5");
-            assert_eq!(said(20, Some(20), 1000), "nothing since");
-            assert_eq!(said(20, None, 1000), "a second: tx_ack 20");
+            assert_eq!(said(50, Some(20), 1000), "per second: tx_ack 30");
+            assert_eq!(said(50, Some(20), 100), "per second: tx_ack 300");
+            assert_eq!(said(21, Some(20), 2000), "per second: tx_ack 0.5");
+            assert_eq!(said(20, Some(20), 1000), "no packets");
+            assert_eq!(said(20, None, 1000), "per second: tx_ack 20");
         }
 
         #[test]

@@ -27,13 +27,17 @@ impl Object {
         quiet_libbpf();
         let mut storage = MaybeUninit::uninit();
         let builder = FaultsSkelBuilder::default();
-        let mut open = builder.open(&mut storage).map_err(|e| failed("open the BPF object of faults", &e))?;
+        let mut open =
+            builder.open(&mut storage).map_err(|e| failed("open the fault injection BPF object", &e))?;
         let rodata = open.maps.rodata_data.as_deref_mut();
-        rodata.ok_or_else(|| Error::Config("the BPF object of faults has no .rodata".into()))?.fault_hold =
-            hold;
-        let skel = open.load().map_err(|e| failed("load the programs of faults", &e))?;
+        rodata
+            .ok_or_else(|| Error::Config("the fault injection BPF object has no .rodata".into()))?
+            .fault_hold = hold;
+        let skel = open.load().map_err(|e| failed("load the fault injection programs", &e))?;
         let dup = |fd: BorrowedFd<'_>| fd.try_clone_to_owned().map_err(Error::io("dup of a BPF program"));
-        let map = |m: &libbpf_rs::Map<'_>| MapHandle::try_from(m).map_err(|e| failed("keep a BPF map", &e));
+        let map = |m: &libbpf_rs::Map<'_>| {
+            MapHandle::try_from(m).map_err(|e| failed("duplicate a BPF map handle", &e))
+        };
         let (progs, maps) = (&skel.progs, &skel.maps);
         Ok(Self {
             fault: dup(progs.elec_fault.as_fd())?,
@@ -81,7 +85,7 @@ impl Object {
             let cpus = self
                 .counts
                 .lookup_percpu(&what.to_ne_bytes(), MapFlags::ANY)
-                .map_err(|e| failed("read the counters of faults", &e))?
+                .map_err(|e| failed("read the fault counters", &e))?
                 .unwrap_or_default();
             let count = |bytes: &Vec<u8>| u64::from_ne_bytes(bytes[..8].try_into().expect("eight bytes"));
             Ok(cpus.iter().map(count).sum())

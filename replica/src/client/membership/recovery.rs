@@ -48,7 +48,7 @@ pub enum RecoveryError {
     #[error("voters {0:?} do not respond, and may hold writes that the others lack")]
     Missing(ReplicaSet),
     /// These voters did not respond, and the others are no quorum.
-    #[error("voters {0:?} do not respond, and the others are no quorum")]
+    #[error("voters {0:?} do not respond, and the others do not form a quorum")]
     NoQuorum(ReplicaSet),
     /// This voter has applied ops that the best log lacks.
     #[error("replica {0} has applied ops that the best log lacks, so the logs cannot be reconciled")]

@@ -142,6 +142,6 @@ fn a_row_with_a_write_or_without_room_is_refused() {
         Packet::parse(&out).map(drop)
     };
     assert_eq!(parsed(READ, 192), Ok(()));
-    assert_eq!(parsed(1, 192), Err(MessageError::Reserved("read in a row")));
+    assert_eq!(parsed(1, 192), Err(MessageError::Reserved("batched read")));
     assert_eq!(parsed(READ, 191), Err(MessageError::Truncated { what: "row", need: 192, have: 191 }));
 }

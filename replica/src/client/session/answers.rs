@@ -90,7 +90,7 @@ impl<C> Session<C> {
                 Step::Wait(self.resend_at())
             }
             ReplyStatus::NotLeader => {
-                self.turn_down(reply.attempt, "no replica leads");
+                self.turn_down(reply.attempt, "there is no leader");
                 group.learn(reply.result);
                 let leader = reply.leader.index();
                 let is_news = reply.view > self.led;
@@ -115,16 +115,16 @@ impl<C> Session<C> {
                 self.turn_down(
                     reply.attempt,
                     match reply.result {
-                        ClientReply::BUSY => "too many requests are under way",
-                        ClientReply::ALONE => "it leads, and too few replicas answer it",
-                        _ => "no replica leads, or it has too much to do",
+                        ClientReply::BUSY => "too many requests are in flight",
+                        ClientReply::ALONE => "the leader cannot reach a quorum",
+                        _ => "there is no leader, or it is overloaded",
                     },
                 );
                 Step::Wait(self.resend_at())
             }
             ReplyStatus::BadRequest => {
                 let full = reply.is_full();
-                let reason = if full { "its memory is full" } else { "it cannot read the request" };
+                let reason = if full { "its memory is full" } else { "it cannot decode the request" };
                 self.turn_down(reply.attempt, reason);
                 if !self.is_read() && self.copies.is_open() {
                     // Another member may have been able to.
@@ -138,7 +138,7 @@ impl<C> Session<C> {
                 Step::Failed(RequestError::Superseded)
             }
             ReplyStatus::SessionUnknown => {
-                self.turn_down(reply.attempt, "it does not know the session");
+                self.turn_down(reply.attempt, "the session is unknown");
                 if self.is_read() {
                     return Step::Wait(self.resend_at());
                 }

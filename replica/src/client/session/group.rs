@@ -43,7 +43,7 @@ pub struct Group {
 
 /// A command that no replica can take.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the request takes {bytes} bytes, this group takes {max} at a time; use a shorter key or value")]
+#[error("the request of {bytes} bytes exceeds the group's limit of {max}; use a shorter key or value")]
 pub struct CommandTooLong {
     /// Its length.
     pub bytes: usize,

@@ -29,13 +29,13 @@ pub(super) fn restore_machine(
     };
     if is_foreign {
         return Err(
-            RestoreError::Unreadable(format!("it belongs to another state machine than `{id}`")).into()
+            RestoreError::Unreadable(format!("it belongs to a state machine other than `{id}`")).into()
         );
     }
     restored?;
     // A machine may have had no digest when it wrote the image, or may have none any more.
     if header.is_counted() || (origin != Origin::App && kept != 0 && digest != 0) {
-        return Err(SnapshotError::Inconsistent("the state does not have the digest that it should have"));
+        return Err(SnapshotError::Inconsistent("the restored state has the wrong digest"));
     }
     Ok(())
 }
@@ -56,7 +56,7 @@ fn read_image(
     let (mut image, behind) = rest.split_at_checked(length).ok_or(SnapshotError::Truncated("state"))?;
     machine.restore(version, &mut Courtesy::default().read(&mut image))?;
     if !image.is_empty() {
-        return Err(SnapshotError::Inconsistent("the machine left some of its state unread"));
+        return Err(SnapshotError::Inconsistent("the state machine left part of the snapshot unread"));
     }
     *rest = behind;
     Ok(())

@@ -173,7 +173,7 @@ fn whoever_stops_writing_breaks_the_stream() {
         out.write_all(&vec![0; length.fetch_add(1, std::sync::atomic::Ordering::Relaxed)])
     });
     let error = snapshot.write(|_| panic!("its length is not known")).unwrap_err();
-    assert!(error.to_string().contains("another length"), "{error}");
+    assert!(error.to_string().contains("length changed"), "{error}");
 }
 
 /// Who was away for so long that his snapshot was dropped goes on in the next one of the same op.

@@ -47,7 +47,7 @@ impl Verifier {
         let mut image = snapshot.take(header.image.get());
         (self.0)(version, &mut image)?;
         if image.limit() > 0 {
-            return Err(SnapshotError::Inconsistent("the machine left some of its state unread"));
+            return Err(SnapshotError::Inconsistent("the state machine left part of the snapshot unread"));
         }
         Ok(())
     }

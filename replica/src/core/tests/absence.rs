@@ -29,7 +29,7 @@ fn a_leader_names_who_does_not_answer_and_who_is_back() {
     assert_eq!(told_until(&mut leader, 0, 2900, &[1]), [""; 0], "a restart takes that long");
     let told = told_until(&mut leader, 2900, 60_000, &[1]);
     assert!(told.len() == 1 && told[0].contains("replica 2 does not answer"), "{told:?}");
-    assert_eq!(told_until(&mut leader, 60_000, 70_000, &[1, 2]), ["replica 2 answers again"]);
+    assert_eq!(told_until(&mut leader, 60_000, 70_000, &[1, 2]), ["replica 2 is reachable again"]);
     assert_eq!(told_until(&mut leader, 70_000, 80_000, &[1]).len(), 1, "once more");
 }
 
@@ -52,7 +52,7 @@ fn a_follower_leaves_who_is_missing_to_its_leader() {
     introduce(&mut late, 60_000 * MS, 0);
     let told = told_until(&mut late, 60_000, 70_000, &[0]);
     let about_2: Vec<_> = told.iter().filter(|told| told.contains("replica 2")).collect();
-    assert!(about_2.len() == 1 && about_2[0].contains("replica 0 leads, and says"), "{told:?}");
+    assert!(about_2.len() == 1 && about_2[0].contains("the leader, replica 0, now reports"), "{told:?}");
     assert!(!late.is_silent(id(2)));
 }
 
@@ -73,10 +73,10 @@ fn who_is_missing_stays_so_between_two_views() {
 fn a_view_that_ends_says_why() {
     let mut alone = leading(3);
     let told = told_until(&mut alone, 0, 2000, &[]);
-    assert_eq!(told[0], "leaves view 0: this replica led it, and no quorum answers");
+    assert_eq!(told[0], "leaves view 0: this leader cannot reach a quorum");
     let mut follower = follower(1, 3);
     from(&mut follower, 400 * MS, 2, PeerMessage::Suspect { view: View(0) });
-    assert_eq!(told_until(&mut follower, 400, 420, &[])[0], "leaves view 0: its leader is silent");
+    assert_eq!(told_until(&mut follower, 400, 420, &[])[0], "leaves view 0: the leader is unreachable");
 }
 
 #[test]
@@ -87,7 +87,7 @@ fn a_follower_that_is_cut_off_names_its_leader() {
     assert!(alone.is_silent(id(0)) && !alone.is_silent(id(2)), "nothing is expected of the others");
     // The kernel may hear it where the process does not.
     alone.on_leader_heard(60_000 * MS);
-    assert_eq!(told_until(&mut alone, 60_000, 61_000, &[]), ["replica 0 answers again"]);
+    assert_eq!(told_until(&mut alone, 60_000, 61_000, &[]), ["replica 0 is reachable again"]);
 }
 
 /// Its kernel acknowledges, and it suspects the leader that it does not hear.

@@ -59,7 +59,7 @@ fn the_first_op_with_another_outcome_is_named_once_and_the_group_goes_on() {
         let expected = Warning::Diverged { me, leader: leader_id, agreed: op(odd - 1), differ: op(odd) };
         assert_eq!(warnings, [expected]);
         assert!(messages < 20, "{messages} messages");
-        assert!(expected.to_string().contains(&format!("differ since op {odd}:")), "{expected}");
+        assert!(expected.to_string().contains(&format!(", at op {odd}:")), "{expected}");
         let status = follower.status();
         assert_eq!((status.role, status.diverged), (RoleName::Follower, Some(op(odd))));
         let json = serde_json::to_string(&status).unwrap();
@@ -104,7 +104,7 @@ fn ops_that_are_forgotten_are_told_as_a_range() {
     else {
         panic!("{warnings:?}")
     };
-    assert!(warning.to_string().contains("since one of the ops 1 to 100:"), "{warning}");
+    assert!(warning.to_string().contains("at one of the ops 1 to 100:"), "{warning}");
 }
 
 /// Only a leader's word starts a search, and only a leader answers.

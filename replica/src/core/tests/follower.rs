@@ -134,9 +134,9 @@ fn a_malformed_batch_stops_the_replica() {
     let good = payload(&[(1, 1, &get()), (2, 1, &get())]);
     let flaws = [
         (good.slice(..good.len() - 1), 2, "malformed"),
-        (good.clone(), 3, "number of entries"),
-        (good.clone(), 1, "number of entries"),
-        (payload(&[]), 1, "number of entries"),
+        (good.clone(), 3, "entry count"),
+        (good.clone(), 1, "entry count"),
+        (payload(&[]), 1, "entry count"),
         (Bytes::new(), 1, "needs 8 bytes"),
     ];
     for (payload, last, text) in flaws {

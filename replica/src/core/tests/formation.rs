@@ -142,7 +142,10 @@ fn a_restarted_follower_is_turned_away_and_stops() {
     drain(&mut restarted);
     restarted.on_peer_message(0, id(0), life(0), refusal);
     let text = fatal(&drain(&mut restarted));
-    assert!(text.contains("turned away by replica 0") && text.contains("data directory was lost"), "{text}");
+    assert!(
+        text.contains("rejected by replica 0") && text.contains("data directory has no record"),
+        "{text}"
+    );
 }
 
 /// The leader welcomed it, for it had never met the life that is lost.
@@ -370,9 +373,9 @@ fn a_new_group_waits_for_all_until_somebody_speaks_of_it() {
 fn whoever_is_replaced_hears_why() {
     let mut replica = following(3);
     let said = fatal(&refused(&mut replica, 0, Refusal::Restarted { known: life(1) + 7 }));
-    assert!(said.contains("another process takes part as this replica"), "{said}");
+    assert!(said.contains("duplicate replica ID"), "{said}");
     let mut replica = Replica::new(0, config(1, 3)).unwrap();
     drain(&mut replica);
     let said = fatal(&refused(&mut replica, 0, Refusal::Restarted { known: life(1) + 7 }));
-    assert!(said.contains("its data directory was lost"), "{said}");
+    assert!(said.contains("its data directory has no record"), "{said}");
 }

@@ -98,14 +98,16 @@ fn validate(text: &str, raw: Raw, look_up: &mut LookUp<'_>) -> Result<ClusterCon
     if let Some(key_file) = raw.key_file.as_ref().filter(|key_file| key_file.get_ref().is_empty()) {
         return refuse(
             key_file.span(),
-            "key_file is empty: name the file that `paxos-demo key new` made, or remove the line".to_owned(),
+            "key_file is empty: set it to a file created by `paxos-demo key new`, or remove the line"
+                .to_owned(),
         );
     }
 
     if let Some(client_key_file) = &raw.client_key_file
         && (client_key_file.get_ref().is_empty() || raw.key_file.is_none())
     {
-        let reason = "client_key_file names the file that `paxos-demo key client` makes of the group's key_file: give both";
+        let reason =
+            "client_key_file requires key_file, from which `paxos-demo key client` derives it: set both";
         return refuse(client_key_file.span(), reason.to_owned());
     }
 
@@ -141,8 +143,9 @@ fn validate(text: &str, raw: Raw, look_up: &mut LookUp<'_>) -> Result<ClusterCon
         return refuse(
             span,
             format!(
-                "payload_bytes_max = {payload_bytes_max}: must be {PAYLOAD_BYTES_MIN} to {room}, from what the longest \
-                 result of a write needs to what one packet of an MTU of 1500 holds over IPv{}. For jumbo frames write `mtu = 9000`",
+                "payload_bytes_max = {payload_bytes_max}: must be {PAYLOAD_BYTES_MIN} to {room}, to hold \
+                 the largest write result and fit an MTU of 1500 over IPv{}. For jumbo frames, set `mtu = \
+                 9000`",
                 if ipv6 { 6 } else { 4 }
             ),
         );
@@ -153,7 +156,8 @@ fn validate(text: &str, raw: Raw, look_up: &mut LookUp<'_>) -> Result<ClusterCon
         return refuse(
             mtu_span,
             format!(
-                "mtu = {mtu}: must be {MTU_DEFAULT} to {MTU_MAX}. Where the network holds less, members find out by themselves"
+                "mtu = {mtu}: must be {MTU_DEFAULT} to {MTU_MAX}. Members detect a smaller path MTU \
+                 automatically"
             ),
         );
     }
@@ -163,7 +167,8 @@ fn validate(text: &str, raw: Raw, look_up: &mut LookUp<'_>) -> Result<ClusterCon
         return refuse(
             mtu_span,
             format!(
-                "mtu = {mtu}: {log_slots} log_slots would take {takes} MiB of the kernel's memory, {most} are allowed. Write a smaller one"
+                "mtu = {mtu}: {log_slots} log_slots would use {takes} MiB of kernel memory, and the limit \
+                 is {most} MiB. Use a smaller mtu"
             ),
         );
     }
@@ -213,7 +218,7 @@ fn replicas(
         return Err(ConfigError::at(
             text,
             raw.span(),
-            format!("{count} replicas: a group has 1 to {} of them", abi::MEMBERS_MAX),
+            format!("{count} replicas: a group has 1 to {} replicas", abi::MEMBERS_MAX),
         ));
     }
     let found = found(text, list, names, look_up)?;
@@ -230,11 +235,11 @@ fn replicas(
             ));
         }
         if by_index[index].is_some() {
-            return Err(ConfigError::at(text, span, format!("replica index {index} is there twice")));
+            return Err(ConfigError::at(text, span, format!("replica index {index} is listed twice")));
         }
         let span = replica.address.span();
         if by_index.contains(&Some(address)) && !address.ip().is_unspecified() {
-            return Err(ConfigError::at(text, span, format!("address {address} is there twice")));
+            return Err(ConfigError::at(text, span, format!("address {address} is listed twice")));
         }
         if *ipv6.get_or_insert(address.is_ipv6()) != address.is_ipv6() {
             return Err(ConfigError::at(
@@ -257,7 +262,7 @@ fn observers(text: &str, list: &[RawReplica]) -> Result<usize, ConfigError> {
         replica.observes() && (voters == 0 || (*replica.index.get_ref() as usize) < voters)
     };
     let Some(replica) = list.iter().find(is_misplaced) else { return Ok(observers) };
-    let reason = "votes = false: those without a vote have the highest indices, and somebody has to have one";
+    let reason = "votes = false: learners must have the highest indices, and at least one replica must vote";
     Err(ConfigError::at(text, replica.votes.as_ref().map_or(0..0, Spanned::span), reason))
 }
 
@@ -275,7 +280,7 @@ fn found(
         found.push(match read(address.get_ref()).map_err(refuse)? {
             Written::Address(address) => vec![address],
             Written::Name(host) if names.values().any(|other| *other == host) => {
-                return Err(refuse(format!("{host} is there twice")));
+                return Err(refuse(format!("{host} is listed twice")));
             }
             Written::Name(host) => {
                 let addresses = hosts::find(&host, look_up).map_err(|source| ConfigError::UnknownHost {
@@ -295,7 +300,8 @@ fn found(
         let name = names.get(&(*replica.index.get_ref() as usize));
         if let Some(name) = name.filter(|_| address.ip().is_loopback() && !is_local) {
             let reason = format!(
-                "{name} is {} on this host, which the others do not reach: give it its address in the network (/etc/hosts)",
+                "{name} resolves to {} on this host, which other members cannot reach: map it to the \
+                 host's network address (/etc/hosts)",
                 address.ip()
             );
             return Err(ConfigError::at(text, replica.address.span(), reason));
@@ -340,11 +346,11 @@ fn read(written: &str) -> Result<Written, String> {
     }
     if written.contains('%') {
         return Err(format!(
-            "'{written}': give the interface by its number, as `ip link` has it: \"[fe80::1%2]:7100\""
+            "'{written}': specify the interface by its index from `ip link`: \"[fe80::1%2]:7100\""
         ));
     }
     if has_invisible(written) {
-        return Err(format!("{written:?} has a character that nobody sees: type the address anew"));
+        return Err(format!("{written:?} contains an invisible character: retype the address"));
     }
     Err(format!(
         "'{written}' is not an address and port; write \"10.0.0.1:7100\", \"[fd00::1]:7100\" or \"db1.example:7100\""
@@ -399,20 +405,21 @@ fn check_timeouts(timeouts: &Timeouts) -> Result<(), String> {
     }
     if timeouts.leader_timeout_ms < 2 * timeouts.heartbeat_interval_ms {
         return Err(format!(
-            "leader_timeout_ms = {} is less than twice heartbeat_interval_ms = {}: one lost packet would end a view",
+            "leader_timeout_ms = {} is less than twice heartbeat_interval_ms = {}: one lost packet would \
+             cause a view change",
             timeouts.leader_timeout_ms, timeouts.heartbeat_interval_ms
         ));
     }
     if timeouts.leader_timeout_ms <= timeouts.resend_timeout_ms {
         return Err(format!(
-            "leader_timeout_ms = {} is not more than resend_timeout_ms = {}: a lost packet would end a view before it \
-             is sent again",
+            "leader_timeout_ms = {} is not more than resend_timeout_ms = {}: a lost packet would cause a \
+             view change before it is resent",
             timeouts.leader_timeout_ms, timeouts.resend_timeout_ms
         ));
     }
     if timeouts.client_retry_ms > timeouts.request_timeout_ms {
         return Err(format!(
-            "client_retry_ms = {} exceeds request_timeout_ms = {}: no request would ever be sent again",
+            "client_retry_ms = {} exceeds request_timeout_ms = {}: requests would never be retried",
             timeouts.client_retry_ms, timeouts.request_timeout_ms
         ));
     }
@@ -452,10 +459,10 @@ pub(super) fn write(config: &ClusterConfig) -> String {
         if config.log_level == LogLevel::Info { String::new() } else { config.log_level.line() + "\n" };
     let mut text = format!(
         "# One consensus group. Members refuse packets from a member whose group, durability, log_slots,\n\
-         # payload_bytes_max or replicas differ, or of which only one has a key_file.\n\
+         # payload_bytes_max or replicas differ, or if only one side has a key_file.\n\
          group = {}\n\
          durability = \"{}\"\n\
-         batching = \"{batching}\" # \"one\" request a Prepare, or \"auto\"\n\
+         batching = \"{batching}\" # \"one\" request per Prepare, or \"auto\"\n\
          log_slots = {} # power of two\n\
          payload_bytes_max = {}\n\
          quorum_window = {} # power of two\n\
@@ -483,7 +490,7 @@ pub(super) fn write(config: &ClusterConfig) -> String {
         let _ = write!(text, "\n[[replicas]]\nindex = {index}\naddress = \"{address}\"\n");
         let first = config.first_addresses.get(&index).map(SocketAddr::to_string);
         if let Some(first) = first.as_ref().or_else(|| first_addresses.get(&index)) {
-            let _ = writeln!(text, "first_address = \"{first}\" # where it was when the group began");
+            let _ = writeln!(text, "first_address = \"{first}\" # its address when the group was created");
         }
         if index >= config.voters() {
             text.push_str("votes = false\n");

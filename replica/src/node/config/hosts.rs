@@ -86,7 +86,7 @@ impl ClusterConfig {
     pub fn place(&self, replica: usize) -> String {
         let address = self.replicas[replica];
         match self.host_names.addresses.get(&replica) {
-            Some(name) if address.ip().is_unspecified() => format!("{name} (no address is known here)"),
+            Some(name) if address.ip().is_unspecified() => format!("{name} (unresolved)"),
             Some(name) => format!("{name} ({})", address.ip()),
             None => address.to_string(),
         }

@@ -77,8 +77,8 @@ fn a_file_from_any_editor_is_taken_or_told_apart() {
     let refusals = [
         (utf16, "line 1: the file is UTF-16"),
         (GOOD.replace("group = 7", "group =\u{a0}7").into_bytes(), "line 2: a non-breaking space"),
-        ([GOOD.as_bytes(), b"# \xe4"].concat(), "line 16: is no text"),
-        (vec![b'#'; (1 << 20) + 1], "longer than 1 MiB"),
+        ([GOOD.as_bytes(), b"# \xe4"].concat(), "line 16: invalid UTF-8"),
+        (vec![b'#'; (1 << 20) + 1], "exceeds the 1 MiB limit"),
     ];
     for (bytes, words) in refusals {
         let error = load(&bytes).unwrap_err();
@@ -86,7 +86,7 @@ fn a_file_from_any_editor_is_taken_or_told_apart() {
     }
     // Its size alone is enough: it holds more than there is memory.
     std::fs::File::create(&path).unwrap().set_len(1 << 42).unwrap();
-    assert!(ClusterConfig::load(&path).unwrap_err().to_string().contains("longer than 1 MiB"));
+    assert!(ClusterConfig::load(&path).unwrap_err().to_string().contains("exceeds the 1 MiB limit"));
 }
 
 #[test]
@@ -106,8 +106,8 @@ fn clients_have_a_key_only_where_members_have() {
     let config = ClusterConfig::parse(&both).unwrap();
     assert_eq!(config.client_key_file, Some("c".into()));
     assert_eq!(ClusterConfig::parse(&config.to_toml()).unwrap(), config);
-    refused(&with("client_key_file = \"c\""), 3, "give both");
-    refused(&both.replace("\"c\"", "\"\""), 4, "give both");
+    refused(&with("client_key_file = \"c\""), 3, "set both");
+    refused(&both.replace("\"c\"", "\"\""), 4, "set both");
 }
 
 #[test]
@@ -115,7 +115,7 @@ fn what_nobody_sees_in_an_address_is_named() {
     let address = GOOD.find("address = \"").unwrap() + 11;
     let line = 1 + GOOD[..address].matches('\n').count();
     let text = format!("{}\u{a0}{}", &GOOD[..address], &GOOD[address..]);
-    refused(&text, line, "a character that nobody sees");
+    refused(&text, line, "contains an invisible character");
 }
 
 #[test]
@@ -176,23 +176,23 @@ fn that_there_is_a_key_is_in_the_hash_on_the_wire_alone() {
 
 #[test]
 fn indices_must_be_all_of_zero_to_n_once() {
-    refused(&GOOD.replace("index = 2", "index = 1"), 14, "replica index 1 is there twice");
+    refused(&GOOD.replace("index = 2", "index = 1"), 14, "replica index 1 is listed twice");
     refused(&GOOD.replace("index = 2", "index = 3"), 14, "indices 0 to 2");
 }
 
 #[test]
 fn addresses_must_be_distinct_numeric_and_of_one_family() {
     let third = "10.0.0.3:7100";
-    refused(&GOOD.replace(third, "10.0.0.1:7100"), 15, "10.0.0.1:7100 is there twice");
+    refused(&GOOD.replace(third, "10.0.0.1:7100"), 15, "10.0.0.1:7100 is listed twice");
     refused(&GOOD.replace(third, "[fd00::3]:7100"), 15, "all IPv4 addresses or all IPv6 addresses");
     refused(&GOOD.replace(third, "10.0.0.300:7100"), 15, "not an address and port");
-    refused(&GOOD.replace(third, "[fe80::1%eth0]:7100"), 15, "interface by its number");
+    refused(&GOOD.replace(third, "[fe80::1%eth0]:7100"), 15, "interface by its index");
     refused(&GOOD.replace(third, "10.0.0.3"), 15, "not an address and port");
-    refused(&GOOD.replace(third, "10.0.0.3:0"), 15, "write one that is not 0");
+    refused(&GOOD.replace(third, "10.0.0.3:0"), 15, "use a non-zero port");
     for unreachable in ["0.0.0.0:7100", "224.0.0.1:7100", "255.255.255.255:7100"] {
-        refused(&GOOD.replace(third, unreachable), 15, "write the unicast address");
+        refused(&GOOD.replace(third, unreachable), 15, "use the unicast address");
     }
-    refused(&GOOD.replace(third, "[::ffff:10.0.0.3]:7100"), 15, "write 10.0.0.3:7100");
+    refused(&GOOD.replace(third, "[::ffff:10.0.0.3]:7100"), 15, "use 10.0.0.3:7100");
     refused(&GOOD.replace(third, "[fe80::3]:7100"), 15, "link-local");
 }
 
@@ -379,8 +379,8 @@ fn hosts_are_named_and_keep_their_place_wherever_they_are() {
     let refused = |text: &str, found: &str| parse(text, found).unwrap_err().to_string();
     assert!(
         refused(&named.replace("DB2", "db3"), "10.0.0.3")
-            .starts_with("line 15: no address of 'db3.example:7100'")
+            .starts_with("line 15: cannot resolve 'db3.example:7100'")
     );
-    assert!(refused(&named, "127.0.1.1").contains("db2.example:7100 is 127.0.1.1 on this host"));
-    assert!(refused(&named, "10.0.0.2").contains("there twice"));
+    assert!(refused(&named, "127.0.1.1").contains("db2.example:7100 resolves to 127.0.1.1 on this host"));
+    assert!(refused(&named, "10.0.0.2").contains("listed twice"));
 }

@@ -57,10 +57,12 @@ impl<M: StateMachine> Driver<M> {
         match self.around.disk.look(now, durable, self.replica.is_storing()) {
             Some(DiskNews::Hangs) => self.inbox.events.warn(
                 About::default(),
-                "the disk has written nothing for a second, and this replica acknowledges nothing before it does",
+                "the disk has stalled for a second; this replica acknowledges nothing until it resumes",
             ),
             Some(DiskNews::GoesOn { after_ns }) => {
-                self.inbox.events.say(About::default(), &format!("the disk goes on, after {:.1} s", after_ns as f64 / 1e9));
+                self.inbox
+                    .events
+                    .say(About::default(), &format!("the disk resumed after {:.1} s", after_ns as f64 / 1e9));
             }
             None => {}
         }
@@ -75,8 +77,12 @@ impl<M: StateMachine> Driver<M> {
         let is_jumbo = bytes > config.batch_bytes_max();
         if std::mem::replace(&mut self.around.is_jumbo, is_jumbo) != is_jumbo {
             let text = match is_jumbo {
-                true => format!("Prepares are jumbo frames, with up to {bytes} bytes of requests"),
-                false => "Prepares are plain frames until every member runs with `mtu` on a network that holds more".to_owned(),
+                true => format!("Prepares use jumbo frames, with up to {bytes} bytes of requests"),
+                false => {
+                    "Prepares use standard frames until every member sets `mtu` and the network supports \
+                     jumbo frames"
+                        .to_owned()
+                }
             };
             self.inbox.events.say(About::default(), &text);
         }
@@ -97,11 +103,9 @@ impl<M: StateMachine> Driver<M> {
         match reason {
             Some(reason) => self.inbox.events.warn(
                 About::default(),
-                &format!(
-                    "the kernel's fast path is not in use here, and this replica is slower without: {reason}"
-                ),
+                &format!("the kernel fast path is not in use, so this replica is slower: {reason}"),
             ),
-            None => self.inbox.events.say(About::default(), "the kernel's fast path is in use again"),
+            None => self.inbox.events.say(About::default(), "the kernel fast path is in use again"),
         }
     }
 
@@ -111,8 +115,9 @@ impl<M: StateMachine> Driver<M> {
         if mistakes && !self.around.mistakes_vlans {
             self.inbox.events.warn(
                 About::default(),
-                "this replica's interface carries VLANs, whose tags XDP may not see: what another VLAN sends can count as sent by \
-                 members. Start the replica with `--hook auto` or `--hook tc`",
+                "this replica's interface carries VLANs, whose tags XDP may not see: packets from another \
+                 VLAN could be accepted as coming from members. Start the replica with `--hook auto` or \
+                 `--hook tc`",
             );
         }
         self.around.mistakes_vlans = mistakes;
@@ -125,8 +130,8 @@ impl<M: StateMachine> Driver<M> {
             if !self.around.refused.contains(member) {
                 let address = self.endpoint.members()[member.index()];
                 let warning = format!(
-                    "this host sends nothing to replica {member} at {address}: {error}. Look at its output rules (`nft list ruleset`) \
-                     and at its route there (`ip route get {}`)",
+                    "this host cannot send to replica {member} at {address}: {error}. Check the \
+                     firewall's output rules (`nft list ruleset`) and the route (`ip route get {}`)",
                     address.ip()
                 );
                 self.inbox.events.warn_anew(About::member(member).at(address), &warning, 0);
@@ -135,7 +140,7 @@ impl<M: StateMachine> Driver<M> {
         for member in self.around.refused.difference(refused).iter() {
             self.inbox
                 .events
-                .say(About::member(member), &format!("this host sends to replica {member} again"));
+                .say(About::member(member), &format!("this host can send to replica {member} again"));
         }
         self.around.refused = refused;
     }
@@ -150,7 +155,7 @@ impl<M: StateMachine> Driver<M> {
     /// With the addresses, which only this side of the replica knows. Each time, for the member was heard since the last one.
     pub(super) fn warn_of_silence(&mut self, warning: Warning, member: ReplicaId) {
         let (theirs, own) = (self.endpoint.members()[member.index()], self.endpoint.local_addr());
-        let text = format!("{warning} They are {own} here and {theirs} there");
+        let text = format!("{warning}. Local address {own}, remote address {theirs}");
         self.inbox.events.warn_anew(About::member(member).at(theirs), &text, 0);
     }
 }

@@ -85,7 +85,7 @@ impl Events {
     pub fn warn_anew(&mut self, about: About, warning: &str, times: u64) {
         let counted;
         let text = if times > 0 {
-            counted = format!("{warning} ({times} more times since it was said)");
+            counted = format!("{warning} (repeated {times} more times)");
             &counted
         } else {
             warning

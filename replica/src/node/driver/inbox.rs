@@ -23,8 +23,9 @@ use crate::wire::recovery::{self, Datagram};
 const STATUS_MAX: usize = 4;
 /// Warnings of one kind are printed once in so many nanoseconds.
 const WARN_EVERY_NS: u64 = 1_000_000_000;
-const MOVED_AWAY: &str = "members have come or moved that this replica does not know. It learns of them from any that it does know; if \
-                          none of those runs, give it the cluster.toml that `paxos-demo member save` writes on another host";
+const MOVED_AWAY: &str = "members were added or moved without this replica's knowledge. It learns their addresses from any \
+     member that it knows; if none of those is running, give it the cluster.toml that `paxos-demo member \
+     save` writes on another host";
 
 /// Sees what the endpoint hands to the replica and what the replica wants done, for checkers.
 pub trait Observer: Send {
@@ -183,14 +184,13 @@ impl Inbox {
                 self.warned_at = now;
                 let text = if keys_differ {
                     format!(
-                        "{from} is not heard: one of us has a key, the other has none; give every member the key, \
-                         or none"
+                        "ignoring {from}: only one side has a key; give the key to every member or to none"
                     )
                 } else {
                     format!(
-                        "{from} has another configuration (hash {config_hash:#018x}): not heard; give every \
-                         member the same cluster.toml. After `adopt` that is the new one, and a replica of the old group needs an \
-                         empty directory and --bootstrap with it"
+                        "ignoring {from}: it has a different configuration (hash {config_hash:#018x}); \
+                         give every member the same cluster.toml. After `adopt`, use the new file, and \
+                         start replicas of the old group with an empty directory and --bootstrap"
                     )
                 };
                 self.events.warn(About::default().at(from), &text);

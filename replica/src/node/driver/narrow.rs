@@ -99,24 +99,26 @@ impl<M: StateMachine> Driver<M> {
             let config = self.replica.config();
             if narrow.contains(member) && config.jumbo_bytes_max > config.payload_bytes_max {
                 let text = format!(
-                    "long packets get lost between this replica and replica {member} at {address}, and short ones do not: does every \
-                     switch between them hold jumbo frames? The group goes on with short ones, which is slower. `ping -M do -s {} {ip}` \
-                     tries one; if the network holds none, take `mtu` out of cluster.toml, and give the hosts' interfaces one of 1500",
+                    "path MTU black hole: large packets are lost between this replica and replica \
+                     {member} at {address}. The group continues with small packets, which is slower. \
+                     Check that every switch supports jumbo frames (`ping -M do -s {} {ip}`); if not, \
+                     remove `mtu` from cluster.toml and set the hosts' interfaces to an MTU of 1500",
                     config.jumbo_bytes_max + HEADER_BYTES,
                 );
                 self.inbox.events.warn_anew(about, &text, 0);
             } else if narrow.contains(member) {
                 let text = format!(
-                    "long packets get lost between this replica and replica {member} at {address}, and short ones do not: the network holds \
-                     less than this host's MTU. The group goes on with short ones, which is slower. Find the longest that gets there \
-                     (`ping -M do -s {} {ip}`, and so on), and give the hosts' interfaces {headers} bytes more as their MTU \
-                     (`ip link set dev IF mtu {}`)",
+                    "path MTU black hole: large packets are lost between this replica and replica \
+                     {member} at {address}, because the path MTU is below this host's MTU. The group \
+                     continues with small packets, which is slower. Find the largest size that arrives \
+                     (start with `ping -M do -s {} {ip}`), add {headers} bytes, and set that MTU on the \
+                     hosts' interfaces (`ip link set dev IF mtu {}`)",
                     FIRST_MTU - headers,
                     FIRST_MTU,
                 );
                 self.inbox.events.warn_anew(about, &text, 0);
             } else {
-                self.inbox.events.say(about, &format!("long packets get to replica {member} again"));
+                self.inbox.events.say(about, &format!("large packets reach replica {member} again"));
             }
         }
         // The question itself must not go in pieces.

@@ -18,7 +18,7 @@ impl<M: StateMachine> Driver<M> {
             if paces {
                 self.inbox
                     .events
-                    .say(About::default(), "the state that is fetched from here is paced by the device's fq");
+                    .say(About::default(), "outgoing snapshots are paced by the interface's fq qdisc");
             }
         } else if self.device_paces == Some(true) {
             self.endpoint.set_pace(self.replica.transfer_bytes_per_s());

@@ -26,10 +26,13 @@ impl<M: StateMachine> Driver<M> {
     pub(super) fn follow_places(&mut self) {
         match self.locate(self.listed.clone()) {
             Ok(moved) if moved.is_empty() => {}
-            Ok(moved) => self.inbox.events.say(About::default(), &format!("by the group's word {}", moved.join(", "))),
+            Ok(moved) => self.inbox.events.say(
+                About::default(),
+                &format!("member addresses updated from the log: {}", moved.join(", ")),
+            ),
             Err(error) => self.warn(&format!(
-                "cluster.toml does not fit what is known so far of where members are: {error}. If some are not heard, \
-                 `paxos-demo member save` mends the file"
+                "cluster.toml conflicts with the known member addresses: {error}. If members are \
+                 unreachable, update the file with `paxos-demo member save`"
             )),
         }
     }
@@ -42,7 +45,8 @@ impl<M: StateMachine> Driver<M> {
         self.endpoint.move_members(&members)?;
         if own != before[me] {
             self.warn(&format!(
-                "as far as this replica knows it was moved to {own}. If it finds no leader, start it there, or `paxos-demo member move {me} {}`",
+                "the last recorded address of this replica is {own}. If it finds no leader, start it \
+                 there, or run `paxos-demo member move {me} {}`",
                 before[me]
             ));
         }

@@ -32,7 +32,7 @@ impl<M: StateMachine> Driver<M> {
     /// Says where the settings came from, which are read again when that is asked for.
     pub fn follow_settings(&mut self, settings: SettingsSource) {
         if let Err(error) = settings.begin() {
-            self.warn(&format!("the hosts that cluster.toml names are not followed: {error}"));
+            self.warn(&format!("cannot watch the host names in cluster.toml for address changes: {error}"));
         }
         self.settings = Some(Box::new(settings));
     }
@@ -93,9 +93,9 @@ impl<M: StateMachine> Driver<M> {
                 self.scan_interval = Duration::from_nanos(self.replica.config().resend_ns / 4);
                 let changes =
                     if changes.is_empty() { "nothing has changed".into() } else { changes.join(", ") };
-                Ok(format!("cluster.toml was read again: {changes}"))
+                Ok(format!("reloaded cluster.toml: {changes}"))
             }
-            Err(refused) => Err(format!("{refused}. All settings stay as they were")),
+            Err(refused) => Err(format!("{refused}. All settings are unchanged")),
         };
         self.tell_outcome(&outcome);
         let mut outcomes: Vec<_> = std::iter::once(outcome).chain(self.renewals.keys.take()).collect();

@@ -28,10 +28,14 @@ impl<M: StateMachine> Driver<M> {
         match saved {
             Err(StorageError::Io { what, path, source }) if !self.replica.config().durable => {
                 if !std::mem::replace(&mut self.saving.told, true) {
-                    self.inbox.events.warn(About::default(), &format!(
-                        "{what} {}: {source}. Until that works this replica only keeps what it holds: is the disk full?",
-                        path.display()
-                    ));
+                    self.inbox.events.warn(
+                        About::default(),
+                        &format!(
+                            "{what} {}: {source}. This replica keeps its state and waits until the write \
+                         succeeds: is the disk full?",
+                            path.display()
+                        ),
+                    );
                 }
                 self.saving.next = Some(action);
                 Ok(false)

@@ -10,8 +10,8 @@ use crate::machine::StateMachine;
 use crate::wire::message::{ChangePlace, ChangeVote, Roster, Standing, VoteAnswer};
 use crate::wire::recovery;
 
-const ELSEWHERE: &str = "members are changed from the host of a replica. (Under `paxos-demo cluster` that is the `netns` that the ready file \
-                         names for a replica: give it as --netns)";
+const ELSEWHERE: &str = "membership changes must come from the host of a replica (with `paxos-demo cluster`, pass a replica's \
+     `netns` from the ready file as --netns)";
 
 /// What an operator asks for.
 pub(super) enum Wish {
@@ -31,7 +31,9 @@ fn check_place(members: &[SocketAddr], member: ReplicaId, to: SocketAddr) -> Res
     let kind = |address: SocketAddr| (address.is_ipv4(), address.ip().is_loopback());
     match kind(to) == kind(members[0]) {
         true => Ok(()),
-        false => Err(format!("{to} cannot talk to {}: give an address of the same kind", members[0])),
+        false => {
+            Err(format!("{to} cannot reach {}: use an address of the same family and scope", members[0]))
+        }
     }
 }
 

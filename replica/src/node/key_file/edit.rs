@@ -30,7 +30,7 @@ pub fn take(path: &Path, step: Step) -> Result<KeyIds, KeyFileError> {
         return match save(path, &file, None) {
             Ok(()) => Ok(file.ids()),
             Err(KeyFileError::Write { source, path }) if source.kind() == ErrorKind::AlreadyExists => {
-                let reason = "exists already, and stays as it is. `paxos-demo key add` adds a new key to those that it holds";
+                let reason = "already exists and was not changed. `paxos-demo key add` adds a key to it";
                 Err(KeyFileError::Step { path, reason: reason.to_owned() })
             }
             Err(error) => Err(error),
@@ -52,7 +52,7 @@ pub fn give_clients(path: &Path, clients: &Path) -> Result<KeyIds, KeyFileError>
     let is_same =
         path.canonicalize().is_ok_and(|path| clients.canonicalize().is_ok_and(|clients| clients == path));
     if is_same {
-        let reason = "is the group's own file: name another one for the clients".to_owned();
+        let reason = "is the members' key file: choose another path for the clients".to_owned();
         return Err(KeyFileError::Step { path: path.to_owned(), reason });
     }
     let owner = match open(clients) {
@@ -85,7 +85,7 @@ fn change(file: &mut KeyFile, step: Step, fresh: Secret) -> Result<(), String> {
         }
         Step::Send(id) => file.send = id,
         Step::Drop(id) if id == file.send => {
-            return Err(format!("key {id} is the one that is sent with: send with another one first"));
+            return Err(format!("key {id} is the sending key: switch to another key first"));
         }
         Step::Drop(id) => file.keys.retain(|(other, _)| *other != id),
     }

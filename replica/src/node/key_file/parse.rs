@@ -38,7 +38,7 @@ pub(super) fn parse(text: &str) -> Result<KeyFile, Flaw> {
     let listed = raw.keys.get_ref();
     if !(1..=2).contains(&listed.len()) {
         let reason = format!(
-            "{} keys: there is one, and a second one while they are being changed (`paxos-demo key --help`)",
+            "{} keys: expected one, or two during a key rotation (`paxos-demo key --help`)",
             listed.len()
         );
         return Err(at(raw.keys.span(), reason));
@@ -50,17 +50,17 @@ pub(super) fn parse(text: &str) -> Result<KeyFile, Flaw> {
             .map_err(|reason| at(key.secret.span(), format!("secret of key {id}: {reason}")))?;
         if let Some((other, before)) = keys.first() {
             if *other == id {
-                return Err(at(key.id.span(), format!("key {id} is there twice")));
+                return Err(at(key.id.span(), format!("key {id} is listed twice")));
             }
             if *other & 1 == id & 1 {
                 let reason = format!(
-                    "keys {other} and {id} cannot be told apart: of two keys one has an even id and the other an \
-                     odd one"
+                    "keys {other} and {id} conflict: one must have an even ID and the other an odd ID"
                 );
                 return Err(at(key.id.span(), reason));
             }
             if *before == bytes {
-                let reason = format!("keys {other} and {id} have the same secret: that changes nothing");
+                let reason =
+                    format!("keys {other} and {id} have the same secret: a rotation needs a new one");
                 return Err(at(key.secret.span(), reason));
             }
         }
@@ -76,7 +76,7 @@ pub(super) fn parse(text: &str) -> Result<KeyFile, Flaw> {
 
 fn secret(text: &str) -> Result<Secret, &'static str> {
     if text.len() != 2 * SECRET_BYTES {
-        return Err("must be 32 hex digits; `paxos-demo key new` makes one");
+        return Err("must be 32 hex digits; `paxos-demo key new` generates one");
     }
     let mut bytes = Zeroizing::new([0; SECRET_BYTES]);
     for (byte, pair) in bytes.iter_mut().zip(text.as_bytes().chunks(2)) {
@@ -85,7 +85,7 @@ fn secret(text: &str) -> Result<Secret, &'static str> {
         *byte = (digit(0)? << 4 | digit(1)?) as u8;
     }
     if *bytes == [0; SECRET_BYTES] {
-        return Err("is all zeros, which everybody can guess; `paxos-demo key new` makes one");
+        return Err("is all zeros, which is insecure; `paxos-demo key new` generates one");
     }
     Ok(bytes)
 }
@@ -107,8 +107,9 @@ pub(super) fn write(file: &KeyFile) -> Zeroizing<String> {
     // As long as it gets: a string that grows leaves copies behind.
     let mut text = Zeroizing::new(String::with_capacity(1024));
     text.push_str(
-        "# Keys of one group. Whoever reads those of its members can speak for it: mode 0600, and no copies but theirs.\n\
-         # `paxos-demo key --help` tells how to change them while the group runs.\n",
+        "# Keys of one group. Anyone who reads member keys can impersonate a member: use mode 0600, and \
+         keep them on members only.\n# `paxos-demo key --help` explains how to rotate them while the \
+         group runs.\n",
     );
     // Writing to a String does not fail.
     let _ = writeln!(text, "send = {}", file.send);

@@ -82,7 +82,7 @@ impl KeySource {
                 self.held = ids;
                 Ok(format!("keys: {}", self.held))
             }
-            Err(error) => Err(format!("{error}. The keys stay as they were: {}", self.held)),
+            Err(error) => Err(format!("{error}. The keys are unchanged: {}", self.held)),
         })
     }
 }

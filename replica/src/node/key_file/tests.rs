@@ -46,8 +46,8 @@ fn what_makes_no_sense_is_refused_with_its_line() {
     refused(&with("send =", "send =\u{a0}"), 1, "a non-breaking space");
     refused(&with("send = 2", "send = 3"), 1, "send = 3: the file has key 1 and 2");
     refused(&with("send = 2", "sends = 2"), 1, "unknown field");
-    refused(&with("id = 1", "id = 4"), 8, "keys 4 and 2 cannot be told apart");
-    refused(&with("id = 1", "id = 2"), 8, "key 2 is there twice");
+    refused(&with("id = 1", "id = 4"), 8, "keys 4 and 2 conflict");
+    refused(&with("id = 1", "id = 2"), 8, "key 2 is listed twice");
     refused(&with("id = 1", "id = -1"), 4, "expected u32");
     refused(&with(ONE, &ONE[1..]), 5, "32 hex digits");
     refused(&with(ONE, &ONE.replace("00", "+1")), 5, "0 to 9 and a to f");
@@ -107,13 +107,13 @@ fn a_file_that_others_may_read_is_refused() {
 fn what_is_no_file_is_refused_without_waiting() {
     let dir = tempfile::tempdir().unwrap();
     assert!(KeyFile::load(&dir.path().join("none")).unwrap_err().to_string().contains("cannot read"));
-    assert!(KeyFile::load(dir.path()).unwrap_err().to_string().contains("no regular file"));
+    assert!(KeyFile::load(dir.path()).unwrap_err().to_string().contains("not a regular file"));
     let pipe = dir.path().join("pipe");
     let mode = rustix::fs::Mode::from_raw_mode(0o600);
     rustix::fs::mknodat(rustix::fs::CWD, &pipe, rustix::fs::FileType::Fifo, mode, 0).unwrap();
-    assert!(KeyFile::load(&pipe).unwrap_err().to_string().contains("no regular file"));
+    assert!(KeyFile::load(&pipe).unwrap_err().to_string().contains("not a regular file"));
     let long = write(dir.path(), &two().repeat(200), 0o600);
-    assert!(KeyFile::load(&long).unwrap_err().to_string().contains("far too long"));
+    assert!(KeyFile::load(&long).unwrap_err().to_string().contains("too large"));
 }
 
 #[test]
@@ -131,10 +131,10 @@ fn a_change_of_keys_in_three_steps() {
     };
     refused(Step::New, "key add");
     refused(Step::Send(2), "no key 2");
-    refused(Step::Drop(1), "send with another one first");
+    refused(Step::Drop(1), "switch to another key first");
     assert_eq!(take(&path, Step::Add).unwrap(), ids(1, &[1, 2]));
     refused(Step::Add, "two keys already");
-    refused(Step::Drop(1), "send with another one first");
+    refused(Step::Drop(1), "switch to another key first");
     assert_eq!(take(&path, Step::Send(2)).unwrap(), ids(2, &[1, 2]));
     assert_eq!(take(&path, Step::Drop(1)).unwrap(), ids(2, &[2]));
     assert_eq!(take(&path, Step::Add).unwrap(), ids(2, &[2, 3]));

@@ -89,7 +89,7 @@ impl DiskStorage {
         let progress = journal.progress();
         let Options { mode, stepped, loss_window, .. } = options;
         let polled = mode == Durability::Process;
-        let shared = Arc::new(Shared::new(progress, !polled).map_err(system("making an eventfd for"))?);
+        let shared = Arc::new(Shared::new(progress, !polled).map_err(system("creating an eventfd for"))?);
         shared.lock().garbage.extend(journal.take_garbage());
         let segment = journal.end().segment;
         let syncer = Arc::new(Mutex::new(Syncer {

@@ -71,8 +71,7 @@ impl Found {
         let end = prefix.as_ref().map_or(OpNumber(0), |prefix| prefix.ledger.end());
         let orphan = snapshot_file::newest(files, owner)?.filter(|(op, _)| *op > end);
         let end = orphan.as_ref().map_or(end, |(op, _)| *op);
-        let warning =
-            format!("{damage}; everything up to op {end} can be read, and nothing of what came later");
+        let warning = format!("{damage}; the log is readable only up to op {end}");
         Ok(Self { replayed: prefix, orphan, state: LogState::Incomplete, warnings: vec![warning] })
     }
 

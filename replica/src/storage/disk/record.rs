@@ -125,27 +125,29 @@ pub(super) fn get(segment: &Bytes, at: usize, salt: u32) -> Result<(Record, usiz
     let begin = at + HEADER_BYTES;
     let end = begin + header.body_bytes.get() as usize;
     if end > segment.len() {
-        return Err("record is cut off");
+        return Err("truncated record");
     }
     let body = segment.slice(begin..end);
     if crc32c::crc32c_append(salt, &body) != header.body_crc.get() {
-        return Err("checksum of record wrong");
+        return Err("record checksum mismatch");
     }
     let record = match header.kind {
         KIND_ENTRY => Record::Entry(header.entry(body)),
         KIND_STAGED => Record::Staged(header.entry(body)),
         KIND_INSTALL => {
-            let body = InstallBody::read_from_bytes(&body).map_err(|_| "installation of wrong length")?;
+            let body = InstallBody::read_from_bytes(&body)
+                .map_err(|_| "log installation record has the wrong length")?;
             let snapshot = (body.snapshot.number.get() != 0).then(|| body.snapshot.into());
             let keep = OpNumber(body.keep.get());
             let view = View(header.view.get());
             Record::Install(Install { view, keep, snapshot, entries: body.entries.get() })
         }
         KIND_SNAPSHOT => {
-            let body = SnapshotBody::read_from_bytes(&body).map_err(|_| "snapshot note of wrong length")?;
+            let body =
+                SnapshotBody::read_from_bytes(&body).map_err(|_| "snapshot record has the wrong length")?;
             Record::Snapshot(body.into())
         }
-        _ => return Err("record of unknown kind"),
+        _ => return Err("unknown record kind"),
     };
     Ok((record, end))
 }
@@ -161,12 +163,12 @@ pub(super) fn proves_synced_beyond(segment: &[u8], from: usize, end: usize, salt
 
 impl Header {
     fn read(segment: &[u8], at: usize, salt: u32) -> Result<Self, &'static str> {
-        let (header, _) = Self::read_from_prefix(&segment[at..]).map_err(|_| "record is cut off")?;
+        let (header, _) = Self::read_from_prefix(&segment[at..]).map_err(|_| "truncated record")?;
         if header.magic.get() != MAGIC || header.crc.get() != header.checksum(salt) {
             return Err("no record");
         }
         if header.synced.get() > at as u64 {
-            return Err("record of another place");
+            return Err("record belongs to a different log position");
         }
         Ok(header)
     }

@@ -90,7 +90,7 @@ fn replay_until(
         return Err(StorageError::Damaged {
             path: files.path(&segment::name(missing)),
             offset: 0,
-            reason: "it is missing".into(),
+            reason: "the segment is missing".into(),
         });
     }
     let mut state: Option<State> = None;
@@ -107,7 +107,7 @@ fn replay_until(
         let state = state.get_or_insert_with(|| State::new(scan.end));
         if state.ledger.end() != scan.end {
             let (path, reason) =
-                (files.path(&segment::name(number)), "it does not continue the one before it");
+                (files.path(&segment::name(number)), "the segment does not continue the previous one");
             return Err(StorageError::Damaged { path, offset: 0, reason: reason.into() });
         }
         state.apply_all(files, number, &scan)?;
@@ -130,7 +130,7 @@ fn replay_until(
         return Err(StorageError::Damaged {
             path: files.path(&segment::name(first)),
             offset: 0,
-            reason: "what was before it is missing and in no snapshot".into(),
+            reason: "earlier segments are missing, and no snapshot covers them".into(),
         });
     }
     *damage = snapshot.map_or(*damage, |(_, record)| record);
@@ -168,7 +168,7 @@ impl State {
 
     fn apply(&mut self, at: Position, record: &Record) -> Result<(), String> {
         if (self.staged_to_come > 0) != matches!(record, Record::Staged(_)) {
-            return Err("records of an installation stand in wrong order".into());
+            return Err("log installation records are out of order".into());
         }
         let placed = |entry: &LogEntry| (entry.clone(), Placed::new(entry, at.segment));
         match record {

@@ -90,7 +90,7 @@ impl Scan {
         self.records.retain(|(at, _)| *at < offset);
         self.good = half_an_installation(&self.records).unwrap_or(offset);
         self.records.retain(|(at, _)| *at < self.good);
-        self.torn = Some("record cannot be used");
+        self.torn = Some("invalid record");
     }
 }
 
@@ -136,14 +136,14 @@ pub(super) fn scan(files: &dyn Files, owner: Owner, number: u64, end_at: End) ->
         let at_record = records.iter().position(|(at, _)| *at == begin).expect("it is one of them");
         records.truncate(at_record);
         at = begin;
-        torn = torn.or(Some("installation is cut off"));
+        torn = torn.or(Some("truncated log installation"));
     }
     if let Some(reason) = torn {
         if end_at == End::Whole {
             return Err(damaged(broken, format!("{reason}, and later segments follow")));
         }
         if end_at == End::Torn && record::proves_synced_beyond(&bytes, broken, at, salt) {
-            return Err(damaged(broken, format!("{reason}, and records follow that were written later")));
+            return Err(damaged(broken, format!("{reason}, and newer records follow")));
         }
     }
     Ok(Scan { salt, end, records, good: at, torn, bytes })
@@ -157,16 +157,16 @@ fn check_header(
 ) -> Result<(u32, OpNumber), StorageError> {
     let path = || files.path(&name(number));
     let damaged = |reason: &str| StorageError::Damaged { path: path(), offset: 0, reason: reason.into() };
-    let (header, _) = Header::read_from_prefix(bytes).map_err(|_| damaged("header is cut off"))?;
+    let (header, _) = Header::read_from_prefix(bytes).map_err(|_| damaged("truncated header"))?;
     if header.magic != MAGIC || header.crc.get() != header.checksum() {
-        return Err(damaged("checksum of header wrong"));
+        return Err(damaged("header checksum mismatch"));
     }
     if header.version.get() != VERSION {
-        let reason = format!("version {}, this program writes {VERSION}", header.version);
+        let reason = format!("unsupported version {}, expected {VERSION}", header.version);
         return Err(damaged(&reason));
     }
     if header.number.get() != number {
-        return Err(damaged("it has the name of another segment"));
+        return Err(damaged("the segment header does not match the file name"));
     }
     if header.id != owner.id.0 {
         let found = ReplicaId(header.id);

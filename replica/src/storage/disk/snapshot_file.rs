@@ -115,7 +115,7 @@ pub(super) fn write_state(
     stored?;
     written?;
     if crc != measured.crc {
-        return Err(io::Error::other("it is another one each time that it is written").into());
+        return Err(io::Error::other("the snapshot changed between two encodings").into());
     }
     if let Some(verifier) = state.into_verifier() {
         let mut reader = files.reader(&format!("{name}{UNFINISHED}"))?;
@@ -170,7 +170,7 @@ pub(super) fn read(files: &dyn Files, owner: Owner, snapshot: SnapshotRef) -> Re
     let begin = size_of::<Header>();
     let body = Bytes::from(file).slice(begin..);
     if body.len() as u64 != snapshot.bytes || crc32c::crc32c(&body) != snapshot.crc {
-        return Err(damaged(begin as u64, "checksum of the snapshot wrong"));
+        return Err(damaged(begin as u64, "snapshot checksum mismatch"));
     }
     Ok(body)
 }

@@ -68,7 +68,7 @@ fn after_a_restart_of_the_machine_something_may_be_missing() {
     machine.restart();
     let opened = machine.start(false);
     assert!(opened.past.forgot());
-    assert!(opened.warnings[0].contains("the machine was restarted"), "{:?}", opened.warnings);
+    assert!(opened.warnings[0].contains("the host rebooted"), "{:?}", opened.warnings);
     assert_eq!(opened.log.len(), 3, "what is there is not thrown away");
     drop(opened);
     assert!(machine.start(false).past.forgot(), "until it has made up for that");

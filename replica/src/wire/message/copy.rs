@@ -41,7 +41,7 @@ pub struct GetCopy {
 
 impl GetCopy {
     pub(super) fn parse(datagram: &[u8]) -> Result<Self, MessageError> {
-        let what = "question for the state";
+        let what = "snapshot request";
         let (header, room) = split::<Header>(what, datagram)?;
         reserved(what, header.reserved == [0; 7] && room.iter().all(|byte| *byte == 0))?;
         let (op, oldest) = (OpNumber(header.op.get()), OpNumber(header.other.get()));
@@ -81,7 +81,7 @@ pub struct CopyPart<'a> {
 
 impl<'a> CopyPart<'a> {
     pub(super) fn parse(datagram: &'a [u8]) -> Result<Self, MessageError> {
-        let what = "part of the state";
+        let what = "snapshot chunk";
         let (header, bytes) = split::<Header>(what, datagram)?;
         reserved(what, header.reserved == [0; 7])?;
         let (total_bytes, offset) = (header.other.get(), header.offset.get());

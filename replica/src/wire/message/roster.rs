@@ -50,7 +50,7 @@ pub struct ChangePlace {
 
 impl ChangePlace {
     pub(super) fn parse(datagram: &[u8]) -> Result<Self, MessageError> {
-        let what = "question for a place";
+        let what = "member address request";
         let (header, room) = split::<Question>(what, datagram)?;
         reserved(
             what,
@@ -104,7 +104,7 @@ impl<'a> Roster<'a> {
     }
 
     pub(super) fn parse(datagram: &'a [u8]) -> Result<Self, MessageError> {
-        let (header, packed) = split::<Answer>("list of members", datagram)?;
+        let (header, packed) = split::<Answer>("member list", datagram)?;
         let (from, voters) = (ReplicaId(header.from), ReplicaSet::from_mask(header.voters.get()));
         Ok(Self { nonce: header.nonce.get(), from, applied: header.applied.get(), voters, packed })
     }

@@ -75,7 +75,7 @@ impl<'a> Row<'a> {
     }
 
     fn next(bytes: &'a [u8]) -> Taken<'a, ClientRequest<'a>> {
-        let what = "read in a row";
+        let what = "batched read";
         let (header, _) = split::<RequestHeader>(what, bytes)?;
         let (whole, rest) =
             filled(what, bytes, REQUEST_HEADER_BYTES + usize::from(header.command_bytes.get()))?;
@@ -143,7 +143,7 @@ impl<'a> RowReply<'a> {
     }
 
     fn next(bytes: &'a [u8]) -> Taken<'a, (ReplicaId, &'a [u8])> {
-        let what = "result in a row";
+        let what = "batched read result";
         let (&[tag, status, leader, zero, low, high, copy @ ..], rest) =
             split::<[u8; ABOUT_BYTES]>(what, bytes)?;
         reserved(what, (tag, status, zero, copy) == (TAG_CLIENT_REPLY, ReplyStatus::Ok as u8, 0, [0; 2]))?;
@@ -152,7 +152,7 @@ impl<'a> RowReply<'a> {
     }
 
     pub(super) fn parse(bytes: &'a [u8]) -> Result<Self, MessageError> {
-        let what = "answer to a row";
+        let what = "read batch response";
         let (header, results) = split::<ReplyHeader>(what, bytes)?;
         reserved(what, bytes[1..ABOUT_BYTES] == [0; 7] && header.request.get() >> 62 == ROW_MARK)?;
         each(results, Self::next).try_for_each(|result| result.map(drop))?;

@@ -39,7 +39,7 @@ pub struct ChangeVote {
 
 impl ChangeVote {
     pub(super) fn parse(datagram: &[u8]) -> Result<Self, MessageError> {
-        let what = "question for a vote";
+        let what = "membership request";
         let (header, room) = split::<Header>(what, datagram)?;
         let is_sound = header.second < 2 && header.third < 2 && header.reserved == [0; 4];
         reserved(
@@ -102,7 +102,7 @@ pub struct VoteAnswer<'a> {
 
 impl<'a> VoteAnswer<'a> {
     pub(super) fn parse(datagram: &'a [u8]) -> Result<Self, MessageError> {
-        let what = "answer about a vote";
+        let what = "membership response";
         let (header, text) = split::<Header>(what, datagram)?;
         let standing = Standing::ALL.into_iter().find(|standing| *standing as u8 == header.first);
         let is_sound = (header.second, header.third, header.reserved) == (0, 0, [0; 4]);

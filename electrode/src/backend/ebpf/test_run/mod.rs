@@ -32,13 +32,13 @@ pub enum TestRunError {
     #[error("BPF_PROG_TEST_RUN: {0}")]
     Refused(#[from] io::Error),
     /// C7.
-    #[error("a frame that was passed was changed")]
+    #[error("the program modified a frame that it passed to the stack")]
     Changed,
     /// No way to leave the hook.
     #[error("the program returned {0}")]
     Code(u32),
     /// F11: there is one counter for each way through.
-    #[error("counters raised: {0:?}")]
+    #[error("counters incremented: {0:?}")]
     Counters(Vec<Verdict>),
 }
 

@@ -182,7 +182,7 @@ fn a_state_that_cannot_be_written_down_ends_no_storage() {
     let states = [
         (snapshot_of(5, |_| Err(io::Error::other("no room"))), "no room"),
         (snapshot_of(5, second_fails), "a map with odd keys"),
-        (snapshot_of(5, is_another), "another one each time"),
+        (snapshot_of(5, is_another), "changed between two encodings"),
         (snapshot_of(5, |_| panic!("a lock is poisoned")), "a lock is poisoned"),
     ];
     for (state, reason) in states {
