@@ -32,7 +32,7 @@ fn follower_with(criterion: &mut Criterion, keys: bool) {
         Err(e) => return skipped(&format!("cost of the follower's programs: {e}")),
     };
     let clock = INGRESS.map(|hook| programs.clock_of(hook));
-    println!("reading the clock takes {clock:?} ns at {INGRESS:?}: not in the figures\n");
+    println!("reading the clock takes {clock:?} ns at {INGRESS:?}, which the figures exclude\n");
     let tail = Cell::new(0);
     for bytes in [64, 512, 1392] {
         for (checksum_name, checksum) in CHECKSUMS {
@@ -168,7 +168,7 @@ fn broadcasts(criterion: &mut Criterion) -> io::Result<()> {
                 }
                 group.settle();
             });
-            assert_eq!(runs.count, count * peers as u64, "a carrier and its copies");
+            assert_eq!(runs.count, count * peers as u64, "a broadcast template and its clones");
             let again = passing * (runs.count - count) as f64;
             Duration::from_nanos((runs.ns as f64 - again) as u64)
         });

@@ -63,8 +63,7 @@ pub fn gets_per_second(shape: &Shape, apart: bool, stop: &Stop) -> Result<f64, B
     ]);
     let started = server.netns().run(|| command.stdin(Stdio::null()).spawn())?;
     let _server = Server(
-        started
-            .map_err(|error| format!("cannot start memcached (Debian's package has that name): {error}"))?,
+        started.map_err(|error| format!("cannot start memcached (Debian package memcached): {error}"))?,
     );
     let socket = client.netns().run(|| UdpSocket::bind((client.addr(), 0)))??;
     socket.connect(SocketAddr::from((server.addr(), PORT)))?;
@@ -89,7 +88,7 @@ fn store(socket: &UdpSocket, number: usize, bytes: usize) -> io::Result<Get> {
             _ => std::thread::sleep(PATIENCE),
         }
     }
-    Err(io::Error::other("memcached stores nothing"))
+    Err(io::Error::other("memcached did not store the value"))
 }
 
 /// Each session asks for its next key as soon as it has an answer.
@@ -98,17 +97,17 @@ fn load(mut socket: BatchSocket, gets: &[Get], seconds: f64, stop: &Stop) -> io:
     let (begin, mut answered) = (Instant::now() + WARM_UP, 0_u32);
     while begin.elapsed().as_secs_f64() < seconds {
         if stop.requested() {
-            return Err(io::Error::other("interrupted; everything that was made is removed"));
+            return Err(io::Error::other("interrupted; all temporary resources were removed"));
         }
         socket.send(next.drain(..).map(|number| &gets[number].request[..]))?;
         let receive = if gets.len() == KEYS { BatchSocket::look_and_receive } else { BatchSocket::receive };
         let received = (0..TRIES).map(|_| receive(&mut socket)).find(|received| !matches!(received, Ok(0)));
-        for i in 0..received.ok_or_else(|| io::Error::other("memcached answers no more"))?? {
+        for i in 0..received.ok_or_else(|| io::Error::other("memcached stopped responding"))?? {
             let (frame, text) =
                 socket.datagram(i).split_first_chunk::<FRAME_BYTES>().unwrap_or((&[0; FRAME_BYTES], &[]));
             let number = usize::from(u16::from_be_bytes([frame[0], frame[1]]));
             if gets.get(number).is_none_or(|get| get.answer != text) {
-                return Err(io::Error::other(format!("memcached answered {}", text.escape_ascii())));
+                return Err(io::Error::other(format!("memcached returned {}", text.escape_ascii())));
             }
             next.push(number - number % KEYS + (number + 1) % KEYS);
         }

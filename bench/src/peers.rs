@@ -36,11 +36,11 @@ pub const SCHEMA: u32 = 1;
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Hash, ValueEnum, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum System {
-    /// Our replica with kernel programs.
+    /// Electrode's replica with the eBPF offloads.
     Ebpf,
-    /// Our replica over kernel UDP.
+    /// Electrode's replica over kernel UDP.
     Udp,
-    /// OmniPaxos over the batched sockets of our library.
+    /// OmniPaxos over Electrode's batched sockets.
     Omnipaxos,
     /// OmniPaxos on the kernel's fast path.
     OmnipaxosEbpf,
@@ -228,10 +228,10 @@ pub struct PeersReport {
 pub fn note(system: System) -> Option<&'static str> {
     match system {
         System::Ebpf => Some(
-            "ebpf: reads are answered by the leader's lease, repeated ones by its kernel; with the other libraries each waits for \
-             a round. `--reads 0` compares writes alone.",
+            "ebpf: the leader serves reads under its lease, and repeated reads from the kernel read cache; in \
+             the other libraries each read waits for a round. `--reads 0` compares only writes.",
         ),
-        System::Udp => Some("udp: reads are answered by the leader's lease."),
+        System::Udp => Some("udp: the leader serves reads under its lease."),
         System::Omnipaxos => Some(
             "omnipaxos: the library with its storage in memory, over the same batched UDP sockets as `udp` (sendmmsg, \
              recvmmsg, UDP_SEGMENT, UDP_GRO); no recovery, no log on disk.",
@@ -244,8 +244,8 @@ pub fn note(system: System) -> Option<&'static str> {
              messages share datagrams as in `omnipaxos`.",
         ),
         System::Etcd => Some(
-            "etcd: not the same work. It speaks gRPC over TCP, keeps versions, and writes a log with fsync (here to \
-             tmpfs, where that costs nothing but the call).",
+            "etcd: does more work. It uses gRPC over TCP, keeps versions, and writes a log with fsync (here \
+             to tmpfs, where only the system call has a cost).",
         ),
     }
 }

@@ -104,7 +104,7 @@ fn only_program(interface: u32, side: libbpf_sys::bpf_attach_type) -> io::Result
     // SAFETY: both variants of the union are the same number.
     match unsafe { options.__bindgen_anon_1.count } {
         1 => Ok(ids[0]),
-        n => Err(io::Error::other(format!("{n} programs where there should be one"))),
+        n => Err(io::Error::other(format!("expected one program, found {n}"))),
     }
 }
 

@@ -28,7 +28,7 @@ const PORT: u16 = 7000;
 /// For the members to say how they are.
 const STATUS_TIME: Duration = Duration::from_secs(5);
 
-/// Which transactions.
+/// Transaction workloads.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Workload {
     /// Accounts; most transactions write.
@@ -172,7 +172,7 @@ async fn load(client: &Client<Rows>, spec: &Spec, stop: &Stop) -> Result<Vec<Don
             let (mut rng, mut done) = (Rng::with_seed((spec.repeat << 16 | number) as u64), Vec::new());
             for _ in 0..spec.each {
                 if stop.requested() {
-                    return Err("interrupted; everything that was made is removed".to_owned());
+                    return Err("interrupted; all temporary resources were removed".to_owned());
                 }
                 done.push(transact(&client, spec.workload.draw(spec.owners, &mut rng), spec.checks).await?);
             }

@@ -75,9 +75,9 @@ trait Service: Send + Sync + 'static {
 #[derive(Copy, Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, ValueEnum, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum System {
-    /// Our nodes with kernel programs.
+    /// Electrode's nodes with the eBPF offloads.
     Ebpf,
-    /// Our nodes over kernel UDP.
+    /// Electrode's nodes over kernel UDP.
     Udp,
     /// openraft over TCP.
     Openraft,
@@ -101,9 +101,7 @@ impl System {
         match self {
             Self::Ebpf | Self::Udp => None,
             _ if !cfg!(feature = "openraft") => Some("this was built without the feature `openraft`"),
-            _ if at == Place::Follower => {
-                Some("a follower of it takes no writes: its user has to send them on")
-            }
+            _ if at == Place::Follower => Some("its followers do not forward writes; the application has to"),
             _ => None,
         }
     }
@@ -113,8 +111,8 @@ impl System {
         match self {
             Self::Ebpf | Self::Udp => None,
             Self::Openraft => Some(
-                "openraft: log and state in memory; a TCP connection between each two members, each on a virtual host \
-                 of its own, as with ebpf and udp.",
+                "openraft: log and state in memory; one TCP connection per pair of members; each member on \
+                 its own virtual host, as with ebpf and udp.",
             ),
             Self::OpenraftMemory => Some(
                 "openraft-memory: no network. Members call each other's functions, so nothing is encoded and nothing \
@@ -128,10 +126,10 @@ impl System {
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq, Hash, ValueEnum, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Place {
-    /// The leader's.
+    /// The leader.
     #[default]
     Leader,
-    /// Another one, which sends every write on.
+    /// A follower, which forwards every write.
     Follower,
 }
 
@@ -176,7 +174,7 @@ pub enum VisitsError {
         source: OpenError,
     },
     /// The group does not serve.
-    #[error("{} does not serve: {reason}", system.as_str())]
+    #[error("{} is unavailable: {reason}", system.as_str())]
     NotReady {
         /// Of which system.
         system: System,
@@ -192,7 +190,7 @@ pub enum VisitsError {
         source: io::Error,
     },
     /// The user does not want it any more.
-    #[error("interrupted; everything that was made is removed")]
+    #[error("interrupted; all temporary resources were removed")]
     Interrupted,
 }
 

@@ -12,7 +12,7 @@ use electrode_fuzz::mutate::Mutator;
 use electrode_fuzz::{ALL, Target, corpus, targets};
 
 #[derive(Parser)]
-#[command(about = "Fuzz targets of Electrode: every parser that meets the outside")]
+#[command(about = "Fuzz targets for every Electrode parser that reads external input")]
 struct Cli {
     #[command(subcommand)]
     command: Verb,
@@ -20,43 +20,43 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Verb {
-    /// Names of all targets.
+    /// List all targets.
     List,
-    /// Mutations of the kept corpus, by seed, without coverage feedback.
+    /// Run seeded mutations of the stored corpus, without coverage feedback.
     Run {
-        /// Targets; all if none is named.
+        /// Targets to run [default: all targets].
         targets: Vec<String>,
-        /// Executions of each; as many as `scripts/test --full` asks for otherwise.
+        /// Executions per target [default: as in `scripts/test --full`].
         #[arg(long)]
         executions: Option<u64>,
         /// First seed.
         #[arg(long, default_value_t = 0)]
         seed: u64,
     },
-    /// Runs one target on files.
+    /// Run one target on input files.
     Check {
-        /// Its name.
+        /// Target name.
         target: String,
-        /// Inputs.
+        /// Input files.
         files: Vec<PathBuf>,
     },
-    /// The longest input of a target.
+    /// Print a target's maximum input size.
     BytesMax {
-        /// Its name.
+        /// Target name.
         target: String,
     },
-    /// Writes the corpus of a target, its seeds and its regressions as a file each, and a dictionary.
+    /// Write a target's corpus, seeds and regressions as one file per input, and write a dictionary.
     Unpack {
-        /// Its name.
+        /// Target name.
         target: String,
         /// Directory of inputs.
         dir: PathBuf,
         /// Dictionary for libFuzzer.
         dictionary: PathBuf,
     },
-    /// Replaces the corpus of a target by the files of a directory.
+    /// Replace a target's corpus with the files in a directory.
     Pack {
-        /// Its name.
+        /// Target name.
         target: String,
         /// Directory of inputs.
         dir: PathBuf,
@@ -95,7 +95,7 @@ fn act(verb: Verb) -> io::Result<ExitCode> {
 }
 
 fn find(name: &str) -> io::Result<&'static Target> {
-    targets::find(name).ok_or_else(|| io::Error::other(format!("no target is called {name}; try `list`")))
+    targets::find(name).ok_or_else(|| io::Error::other(format!("unknown target {name}; try `list`")))
 }
 
 fn run(names: &[String], executions: Option<u64>, seed: u64) -> io::Result<ExitCode> {
@@ -137,7 +137,7 @@ fn run_one(target: &'static Target, executions: u64, seed: u64) -> io::Result<bo
             fs::create_dir_all(&dir)?;
             let path = dir.join(format!("seed-{seed}-{done}"));
             fs::write(&path, &input)?;
-            println!("FAILED: {}: the input is kept as {}", target.name, path.display());
+            println!("FAILED: {}: the input was saved as {}", target.name, path.display());
             return Ok(false);
         }
         if told.elapsed() >= Duration::from_secs(10) {

@@ -67,7 +67,10 @@ pub fn held<T>(work: impl FnOnce() -> T) -> (T, usize) {
 /// If it held more than `bytes_max` at a time.
 pub fn bounded<T>(bytes_max: usize, work: impl FnOnce() -> T) -> T {
     let (result, bytes) = held(work);
-    assert!(bytes <= bytes_max, "{bytes} bytes held at a time, {bytes_max} are enough for this input");
+    assert!(
+        bytes <= bytes_max,
+        "peak allocation of {bytes} bytes exceeds the limit of {bytes_max} for this input"
+    );
     result
 }
 

@@ -111,62 +111,62 @@ pub fn main() -> u8 {
 /// The subcommands.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Run one replica of a group until it is told to stop.
+    /// Run one replica of a group.
     Replica(ReplicaArgs),
-    /// Say what this host can do with a cluster.toml, without starting or sending anything.
+    /// Check a cluster.toml against this host, without starting or sending anything.
     ///
-    /// Which members' addresses are this host's and what carries them, what `--backend auto` would take there and why, and who may
-    /// read the key file. Exit code 0: a replica could start here; 1: none could, and why.
+    /// Shows which member addresses are local and on which interfaces, what `--backend auto` would select and why, and
+    /// who can read the key file. Exits with 0 if a replica could start here; otherwise prints the reason and exits
+    /// with 1.
     Check(CheckArgs),
     /// Send one request to a running group.
     Client(ClientArgs),
     /// Stop the replica that runs on this machine, unless that would lose data.
     Stop(StopArgs),
-    /// Have the replicas of this machine take over a changed cluster.toml or key file.
+    /// Reload cluster.toml and the key file in the replicas on this machine.
     Reload(ReloadArgs),
-    /// Keep a whole group up on this machine until Ctrl-C.
+    /// Run a whole group on this machine until Ctrl-C.
     Cluster(ClusterArgs),
-    /// Change who votes in a running group, or say who does.
+    /// List or change the members of a running group.
     Member(MemberArgs),
-    /// Copy the store of a running group into a file: all that was acknowledged when it began, and nothing half done.
+    /// Write a consistent backup of a running group, with every write acknowledged before the backup began.
     Backup(BackupArgs),
-    /// Write a backup into a new group, whatever its members and its durability.
+    /// Restore a backup into a new group, which may have different members and durability.
     Restore(RestoreArgs),
-    /// When a majority is lost for good: make a new group of what one survivor holds.
+    /// Create a new group from one surviving replica, after a majority is permanently lost.
     Adopt(AdoptArgs),
-    /// Compare backends, interleaved.
+    /// Benchmark backends in interleaved runs.
     Bench(BenchArgs),
-    /// Load a group that runs already, on other machines or here, and measure it.
+    /// Generate load on a running group, local or remote, and measure it.
     Load(LoadArgs),
-    /// Draw what reports of `bench` and `load` have in them.
+    /// Plot the reports of `bench` and `load`.
     Plot(PlotArgs),
-    /// Run five replicas, check every answer, show eBPF beside kernel UDP.
+    /// Compare eBPF with kernel UDP on five replicas, and check every response.
     Demo(DemoArgs),
-    /// Kill the leader again and again and measure for how long nobody is served.
+    /// Kill the leader repeatedly and measure the downtime.
     Failover(FailoverArgs),
-    /// Measure what clients notice while a replica that lost its memory fetches the state.
+    /// Measure client latency during a state transfer to a restarted replica.
     Rejoin(RejoinArgs),
-    /// Measure what clients notice while three voters become five, and then other three.
+    /// Measure client latency while the voters change from three to five to a different three.
     Regroup(RegroupArgs),
     /// Compare backends with several groups on the same hosts, interleaved.
     Groups(GroupsArgs),
-    /// Load a group for a long time: nothing may grow, every packet must be counted, nothing may be left.
+    /// Run a long load test that checks resource growth, packet accounting and cleanup.
     Soak(SoakArgs),
-    /// Make and change the keys of a group.
+    /// Create and rotate a group's authentication keys.
     ///
-    /// A group with a key file believes no packet in a member's name that was not made with a key of the group. Each
-    /// replica reads its copy of the file at start and on SIGHUP, and `client status` says what it holds. To change
-    /// the key while the group runs, finish each step at every replica (copy the file, signal, look at the status)
-    /// before the next:
+    /// A group with a key file accepts a member's packet only if one of the group's keys authenticates it. Each replica
+    /// reads its copy of the file at startup and on SIGHUP; `client status` shows the loaded keys. To rotate the key of
+    /// a running group, complete each step on every replica (copy the file, send SIGHUP, check the status) before the
+    /// next:
     ///
-    ///   paxos-demo key add FILE      # a new key, say 2: everybody accepts both
-    ///   paxos-demo key send FILE 2   # everybody sends with the new one
-    ///   paxos-demo key drop FILE 1   # the old one is worth nothing any more
+    ///   paxos-demo key add FILE      # add key 2: replicas accept both keys
+    ///   paxos-demo key send FILE 2   # replicas send with the new key
+    ///   paxos-demo key drop FILE 1   # replicas reject the old key
     ///
-    /// Who sends with a key that another one does not hold is not heard by it until that one has read its file; the
-    /// status counts that as drop_key.
+    /// A replica drops packets that use a key it has not loaded yet. Its status counts them as drop_key.
     #[command(subcommand, verbatim_doc_comment)]
     Key(KeyArgs),
-    /// Run groups in virtual time under every fault, by seed; exits 1 if a rule is broken.
+    /// Run seeded, deterministic simulations with fault injection; exits with 1 if an invariant is violated.
     Simulate(SimulateArgs),
 }

@@ -1,16 +1,17 @@
-//! The program `paxos-demo`: a replicated key-value store that speaks Redis, on [`electrode_replica`]; whole clusters on one
-//! machine, their benchmarks, and a simulation that breaks them.
+//! The library behind `paxos-demo`: a replicated key-value store for Redis clients, built on [`electrode_replica`].
+//! It also contains a local cluster launcher, benchmarks and a deterministic simulator.
 //!
-//! | module | |
+//! | module | contents |
 //! |---|---|
-//! | [`store`] | what is replicated: keys, values, expiry; its client |
-//! | [`redis`] | Redis clients are served |
-//! | [`cli`] | the command line, and a replica as a process |
-//! | [`lab`] | clusters, load, reports |
-//! | [`simulate`] | groups in virtual time; what clients may see |
+//! | [`store`] | the state machine (keys, values and expiry) and its UDP client |
+//! | [`redis`] | the Redis (RESP) front-end |
+//! | [`metrics`] | Prometheus metrics and health probes |
+//! | [`cli`] | the command line and the replica process |
+//! | [`lab`] | local clusters, load generators and reports |
+//! | [`simulate`] | fault injection in virtual time, and a linearizability checker |
 //!
-//! The replica itself is that crate's. Its modules have names here as well, with the store as what is replicated: what was
-//! written against version 0.1.0 finds them there.
+//! To replicate your own state machine, depend on [`electrode_replica`] directly. This crate re-exports its modules,
+//! specialised for the store, so that programs written against version 0.1.0 still compile.
 
 use std::io::{self, ErrorKind};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -65,7 +66,7 @@ pub use electrode_replica::node::{config, key_file, process as node};
 pub use electrode_replica::storage::{self, encoder};
 pub use electrode_replica::wire::{batch, codec, message, peer};
 
-/// One member of the group, without any I/O.
+/// The protocol state of one replica. It performs no I/O.
 pub mod replica {
     pub use electrode_replica::core::{
         Action, BatchFlaw, CLIENT_SESSIONS_MAX, Electorate, Fatal, GateRole, Memory, ReplicaConfig,
@@ -76,7 +77,7 @@ pub mod replica {
     pub type Replica = electrode_replica::core::Replica<crate::store::KvStore>;
 }
 
-/// The store with the sessions of its clients.
+/// The store and its client table.
 pub mod service {
     /// The replicated state.
     pub type Service = electrode_replica::core::service::Service<crate::store::KvStore>;

@@ -101,7 +101,7 @@ async fn accept(listener: tokio::net::TcpListener, context: Arc<Context>) {
 
 async fn answer<B>(request: &Request<B>, context: Arc<Context>) -> Response<Full<Bytes>> {
     if !matches!(*request.method(), Method::GET | Method::HEAD) {
-        return say(StatusCode::METHOD_NOT_ALLOWED, "only GET is answered here");
+        return say(StatusCode::METHOD_NOT_ALLOWED, "only GET is supported");
     }
     let path = request.uri().path().to_owned();
     let made = match path.as_str() {
@@ -112,22 +112,22 @@ async fn answer<B>(request: &Request<B>, context: Arc<Context>) -> Response<Full
         "/metrics" | "/live" | "/ready" => {
             tokio::task::spawn_blocking(move || of_the_replica(&path, &context.monitor)).await
         }
-        _ => return say(StatusCode::NOT_FOUND, "there are /metrics, /live, /ready and /safe-to-stop"),
+        _ => return say(StatusCode::NOT_FOUND, "not found: use /metrics, /live, /ready or /safe-to-stop"),
     };
-    made.unwrap_or_else(|_| say(StatusCode::INTERNAL_SERVER_ERROR, "the answer could not be made"))
+    made.unwrap_or_else(|_| say(StatusCode::INTERNAL_SERVER_ERROR, "cannot build the response"))
 }
 
 fn of_the_replica(path: &str, monitor: &Monitor) -> Response<Full<Bytes>> {
     let Some(vitals) = monitor.look(TURN) else {
-        return say(StatusCode::SERVICE_UNAVAILABLE, "the replica does not answer its own process");
+        return say(StatusCode::SERVICE_UNAVAILABLE, "the replica's event loop does not respond");
     };
     match path {
-        "/live" => say(StatusCode::OK, "it runs"),
+        "/live" => say(StatusCode::OK, "running"),
         "/ready" => match vitals.status.replica.role {
-            RoleName::Leader => say(StatusCode::OK, "it leads"),
-            RoleName::Follower if vitals.is_ready() => say(StatusCode::OK, "it follows"),
-            RoleName::Follower => say(StatusCode::SERVICE_UNAVAILABLE, "it does not hear its leader"),
-            role => say(StatusCode::SERVICE_UNAVAILABLE, &format!("it has no place in a view: {role:?}")),
+            RoleName::Leader => say(StatusCode::OK, "leader"),
+            RoleName::Follower if vitals.is_ready() => say(StatusCode::OK, "follower"),
+            RoleName::Follower => say(StatusCode::SERVICE_UNAVAILABLE, "no contact with the leader"),
+            role => say(StatusCode::SERVICE_UNAVAILABLE, &format!("not active in a view: {role:?}")),
         },
         _ => {
             let mut response = say(StatusCode::OK, &text::of(vitals));
@@ -140,11 +140,11 @@ fn of_the_replica(path: &str, monitor: &Monitor) -> Response<Full<Bytes>> {
 fn safe_to_stop(others: &mut Client, replica: usize) -> Response<Full<Bytes>> {
     match Lookout::default().wait(others, Some(replica), LOOK) {
         Ok((statuses, None)) if leader(&statuses).is_none() => {
-            say(StatusCode::SERVICE_UNAVAILABLE, "no replica leads")
+            say(StatusCode::SERVICE_UNAVAILABLE, "there is no leader")
         }
-        Ok((_, None)) => say(StatusCode::OK, "the group can do without this replica"),
+        Ok((_, None)) => say(StatusCode::OK, "this replica is safe to stop"),
         Ok((_, Some(obstacle))) => say(StatusCode::SERVICE_UNAVAILABLE, &obstacle),
-        Err(error) => say(StatusCode::SERVICE_UNAVAILABLE, &format!("the group cannot be asked: {error}")),
+        Err(error) => say(StatusCode::SERVICE_UNAVAILABLE, &format!("cannot query the group: {error}")),
     }
 }
 

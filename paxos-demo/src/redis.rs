@@ -129,7 +129,7 @@ impl Server {
                 tokio::select! {
                     result = accept(doors, address, (group, hatch), target, shared) => {
                         if let Err(error) = result {
-                            tracing::error!("Redis clients are not served any more: {error}");
+                            tracing::error!("the Redis front-end has stopped: {error}");
                         }
                     }
                     _ = stopped => {}

@@ -59,13 +59,13 @@ pub const VALUE_BYTES_MAX: usize = 1 << 20;
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Error)]
 pub enum CommandError {
     /// Shorter than its fixed part, or than its key.
-    #[error("command is cut short")]
+    #[error("command is truncated")]
     Truncated,
     /// An operation that does not exist.
     #[error("unknown operation {0}")]
     UnknownOperation(u8),
     /// Options that the operation does not have.
-    #[error("operation {operation} has no options {flags:#04x}")]
+    #[error("operation {operation} does not support options {flags:#04x}")]
     Options {
         /// The operation.
         operation: u8,
@@ -73,19 +73,19 @@ pub enum CommandError {
         flags: u8,
     },
     /// Bytes behind a command that takes no value.
-    #[error("bytes follow the end of the command")]
+    #[error("trailing bytes after the command")]
     Trailing,
     /// A key without a value.
-    #[error("a key comes without its value")]
+    #[error("a key has no value")]
     Unpaired,
     /// More commands within one than [`COMMANDS_MAX`].
-    #[error("{0} commands within one, at most {COMMANDS_MAX} are possible")]
+    #[error("compound command has {0} commands, the limit is {COMMANDS_MAX}")]
     TooMany(u32),
     /// Several commands within several commands.
-    #[error("several commands within several commands")]
+    #[error("compound commands cannot be nested")]
     Nested,
     /// A string whose length does not fit its field.
-    #[error("string of {0} bytes, at most 4294967294 are possible")]
+    #[error("string has {0} bytes, the limit is 4294967294")]
     TooLong(usize),
     /// Not what the store answers.
     #[error("result is malformed")]

@@ -25,7 +25,7 @@ guest() {
             return 0
         fi
         cp "$2" "$2-not-up-$try"
-        echo "   boot $try of $1 died of its emulation: $(tail -n 3 "$2" | tr -d '\r' | tr '\n' ' ')" >&2
+        echo "   boot $try of $1 crashed because of an emulation fault: $(tail -n 3 "$2" | tr -d '\r' | tr '\n' ' ')" >&2
     done
 }
 
@@ -46,7 +46,7 @@ boot_once() {
         [ "$now" = "$said" ] && silent=$((silent + 1)) || silent=0
         said=$now
         if [ $silent -ge "$guest_silence_seconds_max" ]; then
-            echo "kernels: the guest has said nothing for $silent s" >>"$console"
+            echo "kernels: the guest has printed nothing for $silent s" >>"$console"
             kill $qemu
         fi
     done
@@ -68,7 +68,7 @@ boot_one() {
     grep -E '^(boots|backend|because|hooks|result|VERIFIED|skipped|lost)' "$dir/${name/console/said}.now" | sed 's/^/   /'
     mv "$dir/${name/console/said}.now" "$dir/${name/console/said}"
     if ! grep -q '^end' "$dir/${name/console/said}"; then
-        echo "   the guest did not get to its end; the last it said:"
+        echo "   the guest did not finish; its last output:"
         tail -n 20 "$dir/$name"
         return 1
     fi

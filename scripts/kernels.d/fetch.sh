@@ -37,7 +37,7 @@ deb $key $mirror/debian-security bookworm-security main
 deb $key $mirror/debian trixie-backports main
 LIST
     # Lists of an earlier run do where the archive cannot be reached: what is cached may still be the newest.
-    apt apt-get -q -o APT::Update::Error-Mode=any update >"$work/apt.log" 2>&1 || { echo "kernels: no new package lists:" && tail -3 "$work/apt.log"; } >&2
+    apt apt-get -q -o APT::Update::Error-Mode=any update >"$work/apt.log" 2>&1 || { echo "kernels: cannot update the package lists:" && tail -3 "$work/apt.log"; } >&2
 }
 
 # The newest cloud kernel of a series: names rotate with every security update.
@@ -61,7 +61,7 @@ fetch_kernel() {
         packages=("$(newest image "$s")")
     fi
     if [ -z "${packages[0]}" ] && [ -e "$dir/packages" ]; then
-        echo "   $s: not in the package lists; as fetched before:"
+        echo "   $s: not in the package lists; using the earlier download:"
     elif [ -z "${packages[0]}" ]; then
         echo "no such package in Debian's lists" >"$dir/missing"
     elif [ "$(cat "$dir/packages" 2>/dev/null)" != "${packages[*]}" ]; then

@@ -15,7 +15,7 @@ print_table() {
         fi
         passed=$(sed -n 's/^result .* ok \([0-9]*\) passed.*/\1/p' "$said" | awk '{ n += $1 } END { print n + 0 }')
         failed=$({ grep -E '^result [^ ]+ FAILED' "$said" || true; } | awk '{ printf " %s", $2 }')
-        grep -q '^end' "$said" || failed+=" (did not get to its end)"
+        grep -q '^end' "$said" || failed+=" (did not finish)"
         skipped=$(grep -c '^skipped' "$said" || true)
         insns=$(for name in elec_tx elec_rx_tc elec_rx_xdp; do cell "VERIFIED $name"; done | paste -sd, | sed 's/,/, /g')
         pair=$(print_pairs "$s")

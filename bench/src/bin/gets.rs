@@ -13,17 +13,18 @@ use paxos_demo::cli::EXIT_DONE;
 use paxos_demo::report::quantile;
 use paxos_demo::stop::Stop;
 
-/// GETs a second of five replicas, and of one memcached with one thread and no replica: both over UDP, in interleaved pairs.
+/// Compare the GETs per second of five replicas and of one single-threaded, unreplicated memcached, both over UDP, in
+/// interleaved pairs.
 #[derive(Debug, Parser)]
 #[command(name = "scripts/bench --memcached")]
 struct Args {
     /// Closed-loop clients.
     #[arg(long, value_delimiter = ',', default_value = "1,16,64", value_parser = clap::value_parser!(u16).range(1..=64))]
     clients: Vec<u16>,
-    /// Each request is a packet of its own.
+    /// Send each request in its own packet.
     #[arg(long)]
     apart: bool,
-    /// Pairs of runs of a second with each number of clients.
+    /// Pairs of one-second runs per client count.
     #[arg(long, default_value_t = 9, value_parser = clap::value_parser!(u16).range(1..=1000))]
     repeat: u16,
 }
@@ -52,7 +53,7 @@ fn compare(args: &Args) -> Result<(), Box<dyn Error>> {
             let before = (repeat % 2 == 0).then(theirs).transpose()?;
             let ours = run::measure(&spec, &stop, &mut progress)?;
             if let Some(problem) = ours.problems.first() {
-                return Err(format!("a wrong answer: {problem}").into());
+                return Err(format!("wrong response: {problem}").into());
             }
             let (ours, theirs) = (ours.run.throughput_rps, before.map_or_else(theirs, Ok)?);
             progress.end(&format!("{} and {} GETs/s", grouped(ours), grouped(theirs)));
@@ -65,7 +66,7 @@ fn compare(args: &Args) -> Result<(), Box<dyn Error>> {
         rows.push(vec![clients.to_string(), grouped(at(0, 0.5)), grouped(at(1, 0.5)), ratio]);
     }
     progress.finish();
-    println!("{}", table(["clients", "ours, GETs/s", "memcached", "ratio"], 0, rows));
-    println!("Medians of {} pairs, quartiles in brackets. All answers were right.", args.repeat);
+    println!("{}", table(["clients", "Electrode, GETs/s", "memcached", "ratio"], 0, rows));
+    println!("Medians of {} pairs, quartiles in brackets. All responses were correct.", args.repeat);
     Ok(())
 }

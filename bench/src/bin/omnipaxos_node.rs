@@ -9,7 +9,7 @@ use paxos_demo::cli::{Cli, Command, EXIT_FAILED, EXIT_USAGE};
 
 fn main() -> ExitCode {
     let Command::Replica(args) = Cli::parse().command else {
-        eprintln!("error: this is a replica, and nothing else");
+        eprintln!("error: this program supports only the `replica` command");
         return ExitCode::from(EXIT_USAGE);
     };
     match bench::omni::run(&args) {

@@ -12,7 +12,7 @@ use paxos_demo::cli::{EXIT_DONE, EXIT_FAILED};
 use paxos_demo::report::{Batch, jumbo};
 use paxos_demo::stop::Stop;
 
-/// Our group beside other systems: same namespaces, same closed-loop clients, interleaved runs.
+/// Compare Electrode with other systems in interleaved runs, with the same namespaces and closed-loop clients.
 #[derive(Debug, Parser)]
 #[command(name = "scripts/bench --peers")]
 struct Args {
@@ -22,13 +22,13 @@ struct Args {
     /// Closed-loop clients.
     #[arg(long, value_delimiter = ',', default_value = "1,16,64", value_parser = clap::value_parser!(u16).range(1..=4096))]
     clients: Vec<u16>,
-    /// Length of a run's measured window, in seconds.
+    /// Measurement duration per run, in seconds.
     #[arg(long, default_value_t = 2.0)]
     seconds: f64,
-    /// Runs of each system with each number of clients.
+    /// Runs per system and client count.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=1000))]
     repeat: u16,
-    /// What to compare.
+    /// Systems to compare.
     #[arg(
         long,
         value_enum,
@@ -36,16 +36,16 @@ struct Args {
         default_value = "ebpf,udp,omnipaxos,omnipaxos-ebpf,omnipaxos-plain,etcd"
     )]
     systems: Vec<System>,
-    /// Requests in a Prepare of our leader: 1 or auto. The others batch as they like.
+    /// Requests per Prepare in Electrode: 1 or auto. The other systems use their own batching.
     #[arg(long, default_value = "auto")]
     batch: Batch,
-    /// Size of the values.
+    /// Value size in bytes.
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u16).range(0..=1024))]
     payload_bytes: u16,
-    /// Of a hundred requests so many read [default: an eighth].
+    /// Percentage of requests that are reads [default: one in eight].
     #[arg(long, value_name = "PERCENT", value_parser = clap::value_parser!(u8).range(0..=100))]
     reads: Option<u8>,
-    /// Of the network between the members: above 1500 all but etcd send jumbo frames.
+    /// MTU between the members. Above 1500, all systems except etcd send jumbo frames.
     #[arg(long, value_name = "BYTES", default_value_t = 1500, value_parser = clap::value_parser!(u32).range(1500..=9000))]
     mtu: u32,
     /// Write the report to this file.
@@ -73,7 +73,7 @@ fn compare(args: &Args) -> Result<u8, Error> {
     });
     notes.extend(systems.iter().filter_map(|system| peers::note(*system)).map(str::to_owned));
     notes.extend(jumbo(args.mtu).map(|mtu| format!("The MTU between the members is {mtu}.")));
-    notes.extend(args.reads.map(|percent| format!("{percent} of a hundred requests read.")));
+    notes.extend(args.reads.map(|percent| format!("{percent}% of the requests are reads.")));
     notes.iter().for_each(|note| println!("{note}"));
 
     let mut progress = Progress::new(systems.len() * args.clients.len() * usize::from(args.repeat));
@@ -125,10 +125,10 @@ fn compare(args: &Args) -> Result<u8, Error> {
     }
     let errors: u64 = report.runs.iter().map(|run| run.errors).sum();
     if errors > 0 {
-        eprintln!("error: {errors} of {checked} answers were wrong or missing (see above)");
+        eprintln!("error: {errors} of {checked} responses were wrong or missing (see above)");
         return Ok(EXIT_FAILED);
     }
-    println!("All {checked} answers were right.");
+    println!("All {checked} responses were correct.");
     Ok(EXIT_DONE)
 }
 

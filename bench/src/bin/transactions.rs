@@ -11,23 +11,24 @@ use paxos_demo::cli::EXIT_DONE;
 use paxos_demo::report::{Pairs, median};
 use paxos_demo::stop::Stop;
 
-/// Optimistic transactions whose reads the leader's kernel answers, or its process: interleaved runs, each checked to be serializable.
+/// Compare optimistic transactions with reads served by the leader's kernel or by its process. Runs are interleaved and
+/// checked for serializability.
 #[derive(Debug, Parser)]
 #[command(name = "scripts/bench --transactions")]
 struct Args {
     /// Size of the group.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u8).range(3..=7))]
     members: u8,
-    /// Transactions at a time.
+    /// Concurrent transactions.
     #[arg(long, value_delimiter = ',', default_value = "1,16", value_parser = clap::value_parser!(u16).range(1..=256))]
     clients: Vec<u16>,
-    /// Which transactions.
+    /// Transaction workloads.
     #[arg(long, value_enum, value_delimiter = ',', default_value = "smallbank,tatp")]
     workloads: Vec<Workload>,
-    /// Customers or subscribers.
+    /// Number of customers or subscribers.
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u64).range(1..=100_000))]
     owners: u64,
-    /// Transactions of a run. All are kept until its end, to be checked.
+    /// Transactions per run. All stay in memory for the final check.
     #[arg(long, default_value_t = 20_000, value_parser = clap::value_parser!(u64).range(1..=10_000_000))]
     transactions: u64,
     /// Runs of each setting.
@@ -76,11 +77,12 @@ fn compare(args: &Args) -> Result<(), Box<dyn Error>> {
         systems.rotate_left(1);
     }
     progress.finish();
-    let header = ["", "clients", "kernel, a second", "aborts", "reads by it", "by process", "by udp"];
+    let header =
+        ["", "clients", "kernel, txn/s", "aborts", "kernel reads", "kernel / process", "kernel / udp"];
     let rows = settings.iter().map(|&(workload, clients)| row(&runs, workload, clients).into());
     println!("{}", table(header, 1, rows.collect()));
     println!(
-        "Medians of {} interleaved runs, quartiles in brackets; aborts and reads are of a transaction.",
+        "Medians of {} interleaved runs, quartiles in brackets; aborts and reads are per transaction.",
         args.repeat
     );
     println!("All {} transactions were serializable.", runs.iter().map(|run| run.transactions).sum::<u64>());

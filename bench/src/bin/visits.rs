@@ -13,26 +13,26 @@ use paxos_demo::measure;
 use paxos_demo::report::Host;
 use paxos_demo::stop::Stop;
 
-/// Writes of a replicated service whose members live in one process: our nodes beside openraft, interleaved runs.
+/// Compare the write performance of Electrode and openraft in interleaved runs, with all members in one process.
 #[derive(Debug, Parser)]
 #[command(name = "scripts/bench --visits")]
 struct Args {
     /// Size of the group.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u8).range(3..=7))]
     members: u8,
-    /// Tasks that write, each one command at a time.
+    /// Writer tasks, each with one command in flight.
     #[arg(long, value_delimiter = ',', default_value = "1,16,64", value_parser = clap::value_parser!(u16).range(1..=1024))]
     writers: Vec<u16>,
-    /// At whose node they are.
+    /// The node to which writers submit commands.
     #[arg(long, value_enum, default_value = "leader")]
     at: Place,
-    /// Length of a run's measured window, in seconds.
+    /// Measurement duration per run, in seconds.
     #[arg(long, default_value_t = 2.0, value_parser = seconds)]
     seconds: f64,
-    /// Runs of each system with each number of writers.
+    /// Runs per system and writer count.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..=1000))]
     repeat: u16,
-    /// What to compare.
+    /// Systems to compare.
     #[arg(long, value_enum, value_delimiter = ',', default_value = "ebpf,udp,openraft,openraft-memory")]
     systems: Vec<System>,
     /// Write the report to this file.
@@ -45,7 +45,11 @@ const SECONDS_MAX: f64 = 60.0;
 
 fn seconds(text: &str) -> Result<f64, String> {
     let seconds: f64 = text.parse().map_err(|_| "not a number".to_owned())?;
-    if seconds > 0.0 && seconds <= SECONDS_MAX { Ok(seconds) } else { Err(format!("up to {SECONDS_MAX}")) }
+    if seconds > 0.0 && seconds <= SECONDS_MAX {
+        Ok(seconds)
+    } else {
+        Err(format!("the maximum is {SECONDS_MAX}"))
+    }
 }
 
 fn main() -> ExitCode {
@@ -100,10 +104,10 @@ fn compare(args: &Args) -> Result<u8, Box<dyn std::error::Error>> {
     }
     let errors: u64 = report.runs.iter().map(|run| run.errors).sum();
     if errors > 0 {
-        eprintln!("error: {errors} things were wrong in {answers} answers (see above)");
+        eprintln!("error: {errors} errors in {answers} responses (see above)");
         return Ok(EXIT_FAILED);
     }
-    println!("All {answers} answers were right.");
+    println!("All {answers} responses were correct.");
     Ok(EXIT_DONE)
 }
 

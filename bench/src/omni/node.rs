@@ -39,8 +39,8 @@ pub enum NodeError {
     Config(#[from] ConfigError),
     /// There is no such way here.
     #[error(
-        "a node over OmniPaxos cannot run over {0}; try --backend ebpf (the kernel's fast path), --backend udp (many datagrams a \
-         system call, the default) or --backend udp-sendto (one)"
+        "an OmniPaxos node cannot run over {0}; try --backend ebpf (the kernel fast path), --backend udp \
+         (batched system calls, the default) or --backend udp-sendto (one system call per datagram)"
     )]
     Backend(BackendChoice),
     /// The library does not take it.

@@ -36,7 +36,7 @@ pub enum WireError {
     #[error("message between nodes is malformed: {0}")]
     Malformed(#[from] bincode::error::DecodeError),
     /// Not even a head.
-    #[error("datagram of {0} bytes between nodes has no head that makes sense")]
+    #[error("peer datagram of {0} bytes has an invalid header")]
     Head(usize),
 }
 
@@ -76,7 +76,7 @@ impl Outbox {
         }
         let start = lane.bytes.len();
         if let Err(error) = bincode::serde::encode_into_std_write(message, &mut lane.bytes, CONFIG) {
-            eprintln!("warning: a message to {to} is not sent: {error}");
+            eprintln!("warning: cannot send a message to {to}: {error}");
             lane.bytes.truncate(start);
             return;
         }
@@ -100,7 +100,7 @@ impl Outbox {
     fn push_parts(&mut self, to: ReplicaId, message: &[u8]) {
         let room = self.datagram_bytes_max - PART_HEAD_BYTES;
         let Ok(count) = u16::try_from(message.len().div_ceil(room)) else {
-            eprintln!("warning: a message of {} bytes to {to} is not sent", message.len());
+            eprintln!("warning: cannot send a message of {} bytes to {to}", message.len());
             return;
         };
         self.last_id = self.last_id.wrapping_add(1);

@@ -46,7 +46,7 @@ pub enum EtcdError {
         source: io::Error,
     },
     /// A member ended.
-    #[error("etcd member {id} ended with {status}; it said:\n{log}")]
+    #[error("etcd member {id} exited with {status}; its log:\n{log}")]
     Died {
         /// Its index.
         id: usize,
@@ -56,7 +56,7 @@ pub enum EtcdError {
         log: String,
     },
     /// The group has no leader.
-    #[error("the etcd group has no leader after {waited_s} s ({reason}); member 0 said:\n{log}")]
+    #[error("the etcd group has no leader after {waited_s} s ({reason}); log of member 0:\n{log}")]
     NotReady {
         /// How long it was waited for.
         waited_s: u64,
@@ -66,7 +66,7 @@ pub enum EtcdError {
         log: String,
     },
     /// The client cannot talk to the leader.
-    #[error("etcd's client: {0}")]
+    #[error("etcd client: {0}")]
     Client(#[from] rpc::RpcError),
     /// The user does not want it any more.
     #[error("interrupted")]

@@ -16,11 +16,11 @@ pub fn comparison(report: &PeersReport) -> Table {
         "p50 us",
         "p99 us",
         "CPU us/req",
-        "ebpf / it",
+        "ebpf / system",
         "quartiles",
         "p50 x",
         "p99 x",
-        "CPU x",
+        "CPU ratio",
     ];
     let mut groups: Vec<(usize, System)> = Vec::new();
     for run in &report.runs {

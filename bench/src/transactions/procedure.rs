@@ -102,7 +102,7 @@ pub async fn transact(client: &Client<Rows>, procedure: Procedure, checks: bool)
         match answer {
             Answer::Holds(commits) => return Ok(Done { procedure, result, commits, wrote, aborts }),
             Answer::Aborted => aborts += 1,
-            Answer::Row(_) => return Err("a row in the place of a verdict".to_owned()),
+            Answer::Row(_) => return Err("expected a commit result, got a row".to_owned()),
         }
     }
 }
@@ -111,7 +111,7 @@ pub async fn transact(client: &Client<Rows>, procedure: Procedure, checks: bool)
 pub async fn read(client: &Client<Rows>, key: Key) -> Result<Row, String> {
     match client.read(Query::Row(key)).await {
         Ok(Answer::Row(row)) => Ok(row),
-        Ok(other) => Err(format!("{other:?} in the place of a row")),
+        Ok(other) => Err(format!("expected a row, got {other:?}")),
         Err(error) => Err(error.to_string()),
     }
 }

@@ -14,7 +14,7 @@ pub(super) fn replay(done: &mut [Done]) -> Result<BTreeMap<Key, Row>, String> {
         version += u64::from(!draft.written.is_empty());
         if (result, version) != (done.result, done.commits) {
             return Err(format!(
-                "a transaction returned {} at commit {}; by itself it returns {result} at commit {version}",
+                "a transaction returned {} at commit {}; serial execution returns {result} at commit {version}",
                 done.result, done.commits
             ));
         }

@@ -51,8 +51,8 @@ impl Ledger {
         for (number, counts) in self.counts.iter_mut().enumerate() {
             counts.sort_unstable();
             if let Some((expected, got)) = (1..).zip(counts.iter()).find(|(expected, got)| expected != *got) {
-                let what = if *got < expected { "twice" } else { "but not the one before" };
-                self.problems.push(format!("visit {got} of {} was answered {what}", page(number)));
+                let what = if *got < expected { "twice" } else { "but the previous visit was not" };
+                self.problems.push(format!("visit {got} of {} was acknowledged {what}", page(number)));
             }
         }
     }

@@ -42,7 +42,7 @@ pub(super) fn start(spec: &Spec, runtime: &Runtime) -> Result<Nodes, VisitsError
     let mut started = Nodes { nodes, at: 0, _fabric: fabric };
     // It is answered by whoever leads, and visits no page that is counted.
     let served = runtime.block_on(started.write("/".into()));
-    let leader = served.and_then(|_| started.nodes[0].status().leader.ok_or_else(|| "nobody leads".into()));
+    let leader = served.and_then(|_| started.nodes[0].status().leader.ok_or_else(|| "no leader".into()));
     let leader = leader.map_err(|reason| VisitsError::NotReady { system: spec.system, reason })?;
     started.at = match spec.at {
         Place::Leader => leader.into(),

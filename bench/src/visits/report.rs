@@ -100,11 +100,11 @@ impl Report {
             "p50 us",
             "p99 us",
             "CPU us/write",
-            "ebpf / it",
+            "ebpf / system",
             "quartiles",
             "p50 x",
             "p99 x",
-            "CPU x",
+            "CPU ratio",
         ];
         table(header, 2, series(&self.runs).into_iter().map(|series| self.row(series)).collect())
     }

@@ -8,7 +8,7 @@ use electrode_fuzz::{Target, targets};
 
 static TARGET: LazyLock<&'static Target> = LazyLock::new(|| {
     let name = std::env::var("ELECTRODE_FUZZ_TARGET").expect("ELECTRODE_FUZZ_TARGET names a target");
-    targets::find(&name).unwrap_or_else(|| panic!("no target is called {name}"))
+    targets::find(&name).unwrap_or_else(|| panic!("unknown target {name}"))
 });
 
 libfuzzer_sys::fuzz_target!(|input: &[u8]| (TARGET.run)(input));

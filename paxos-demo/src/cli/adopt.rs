@@ -27,7 +27,8 @@ pub struct AdoptArgs {
     #[command(flatten)]
     #[allow(missing_docs)]
     pub survivor: BackupArgs,
-    /// The new group's cluster.toml. If there is none it is written: the old one with the next `group` and the last voters.
+    /// The new group's cluster.toml. If missing, it is created from the old one, with the next `group` number and the
+    /// latest voters.
     #[arg(long, value_name = "FILE")]
     pub into: PathBuf,
 }
@@ -42,16 +43,16 @@ pub enum AdoptError {
     #[error(transparent)]
     Reach(#[from] ReachError),
     /// The socket, or the clients' key.
-    #[error("cannot ask the replicas: {0}")]
+    #[error("cannot query the replicas: {0}")]
     Ask(#[from] io::Error),
     /// Nothing needs to be lost.
-    #[error("the group serves: `member replace` mends it, and loses nothing")]
+    #[error("the group is still available: `member replace` repairs it without data loss")]
     Serves,
     /// Old and new would hear each other.
-    #[error("{} is of the same `group`: give the new one another number, or name a file that is not there yet", .0.display())]
+    #[error("{} has the same `group` as the old configuration: use a different number, or name a file that does not exist yet", .0.display())]
     SameGroup(PathBuf),
     /// It may be all that is left.
-    #[error("{} is there already: name another file, or go on with `restore` if that one is the survivor's", .0.display())]
+    #[error("{} already exists: name another file, or continue with `restore` if it is the survivor's backup", .0.display())]
     Exists(PathBuf),
     /// The survivor's state.
     #[error(transparent)]
@@ -88,14 +89,15 @@ pub(super) fn adopt(args: &AdoptArgs) -> Result<(), AdoptError> {
     let new = ClusterConfig::load(into)?;
     if survivor.data_dir.is_some() {
         eprintln!(
-            "That is all that its disk holds. Its last ops may never have been acknowledged, and what the others acknowledged without it is \
-             missing."
+            "The backup holds everything on this replica's disk. Its last ops may never have been \
+             acknowledged, and writes committed without this replica are missing."
         );
     }
     let (config, file) = (into.display(), survivor.file.display());
     eprintln!(
-        "Now stop what is left of the old group (`stop --force`), and start the replicas with {config}, empty directories and --bootstrap. This waits for \
-         them; if it is ended, `paxos-demo restore --config {config} {file}` does the rest."
+        "Now stop the remaining replicas of the old group (`stop --force`), and start the new ones with \
+         {config}, empty directories and --bootstrap. This command waits for them; if it is interrupted, \
+         finish with `paxos-demo restore --config {config} {file}`."
     );
     while !serves(&new)? {
         std::thread::sleep(PAUSE);

@@ -29,19 +29,19 @@ pub struct BackupArgs {
     /// The group's cluster.toml.
     #[arg(long, value_name = "FILE", default_value = "cluster.toml")]
     pub config: PathBuf,
-    /// Take what replica N has applied, also if the group does not work any more.
+    /// Back up what replica N has applied, even if the group is unavailable.
     #[arg(long, value_name = "N")]
     pub from: Option<usize>,
-    /// Take all that replica N has on disk, while it does not run (durability `disk` or `process`).
+    /// Back up everything in the data directory of the stopped replica N (durability `disk` or `process`).
     #[arg(long, value_name = "DIR", requires = "from")]
     pub data_dir: Option<PathBuf>,
-    /// Where the kernel's part of its log is, if it ran with this option.
+    /// Directory of the replica's pinned log, if it ran with this option.
     #[arg(long, value_name = "DIR", requires = "data_dir")]
     pub kernel_logs: Option<PathBuf>,
-    /// Network namespace from which the group is reached.
+    /// Network namespace from which to connect to the group.
     #[arg(long, value_name = "PATH")]
     pub netns: Option<PathBuf>,
-    /// Where the backup goes. It is there as a whole or not at all.
+    /// Output file, which is written atomically.
     #[arg(value_name = "FILE")]
     pub file: PathBuf,
 }
@@ -60,18 +60,18 @@ pub enum BackupError {
     Reach(#[from] ReachError),
     /// Nobody can say what the group has acknowledged.
     #[error(
-        "no replica leads a majority, so nobody knows all that was acknowledged. `client status` shows who is there; with --from N \
-         a backup holds what replica N has applied"
+        "no leader has a majority, so a backup could miss acknowledged writes. `client status` shows which \
+         replicas are reachable; --from N backs up what replica N has applied"
     )]
     NoLeader,
     /// There is nothing yet.
     #[error("nothing was ever written to this group")]
     Empty,
     /// A directory stands where the backup should go.
-    #[error("{} is a directory: name the file in it that the backup is to be", .0.display())]
+    #[error("{} is a directory: specify a file name for the backup", .0.display())]
     Directory(PathBuf),
     /// The index is not in the configuration.
-    #[error("--from {id}: {} names replicas 0 to {}", config.display(), members - 1)]
+    #[error("--from {id}: {} lists replicas 0 to {}", config.display(), members - 1)]
     NoSuchReplica {
         /// The index.
         id: usize,
@@ -81,12 +81,12 @@ pub enum BackupError {
         members: usize,
     },
     /// It is silent.
-    #[error("replica {0} does not answer")]
+    #[error("replica {0} does not respond")]
     Silent(usize),
     /// It has a log, and nobody to say how much of it counts.
     #[error(
-        "replica {id} was started again and does not know which of its {last_op} ops count: stop it, and take them all from its disk \
-         with --data-dir DIR"
+        "replica {id} has restarted and does not know which of its {last_op} ops are committed: stop it, and \
+         back up all of them from its disk with --data-dir DIR"
     )]
     Uncertain {
         /// The replica.
@@ -157,7 +157,7 @@ pub fn backup(args: &BackupArgs) -> Result<(), BackupError> {
         "{}: {contents} after op {op}, {} KiB, from replica {member}{}",
         args.file.display(),
         total_bytes.div_ceil(1024),
-        if replaces { ", in place of the file that was there" } else { "" }
+        if replaces { ", replacing the existing file" } else { "" }
     );
     Ok(())
 }
@@ -171,7 +171,7 @@ fn from_group(
     let config = &reach::as_it_is(config);
     let group = Group::with_key_of(config)?;
     let mut client = Client::open(group.clone()).map_err(io_error("open a socket"))?;
-    let statuses = client.statuses(ANSWER_TIMEOUT).map_err(io_error("ask the replicas"))?;
+    let statuses = client.statuses(ANSWER_TIMEOUT).map_err(io_error("query the replicas"))?;
     let (member, oldest) = match args.from {
         None => source(&statuses, config.voters()).ok_or(BackupError::NoLeader)?,
         Some(id) => {
@@ -181,8 +181,8 @@ fn from_group(
                 return Err(BackupError::Uncertain { id, last_op });
             }
             eprintln!(
-                "Taking what replica {id} has applied, up to op {applied}. It holds {} later ops of which it does not know whether \
-                 they count, and there may be others that it never saw.",
+                "Backing up what replica {id} has applied, up to op {applied}. It holds {} later ops that are \
+                 not known to be committed, and it may have missed others.",
                 last_op.0.saturating_sub(applied.0)
             );
             (id, applied)

@@ -43,7 +43,7 @@ pub enum CheckError {
     KeyFile(#[from] KeyFileError),
     /// This host is none of the members'.
     #[error(
-        "no replica of this group can start here: none of its addresses is this host's. `ip address` shows those that are"
+        "no replica of this group can start here: none of its addresses is local. `ip address` lists this host's addresses"
     )]
     NoMember,
     /// It is, in a network of its own.
@@ -79,9 +79,9 @@ pub(super) fn check(args: &CheckArgs) -> Result<(), CheckError> {
         match interface {
             Some(Interface { name, mtu, up, .. }) => {
                 let down = if *up { "" } else { ", which is down" };
-                println!("replica {id} {address}: this host's, by {name} (MTU {mtu}){down}");
+                println!("replica {id} {address}: local, on {name} (MTU {mtu}){down}");
             }
-            None => println!("replica {id} {address}: not this host's"),
+            None => println!("replica {id} {address}: not local"),
         }
     }
     let own: Vec<(usize, &Interface)> =
@@ -105,7 +105,7 @@ pub(super) fn check(args: &CheckArgs) -> Result<(), CheckError> {
     for (id, _) in own {
         let address = config.replicas[id];
         let obstacle = if is_elsewhere && address.ip().is_loopback() {
-            Some(format!("only this host reaches it at {address}, and others of the group are elsewhere"))
+            Some(format!("{address} is reachable only from this host, but other members are remote"))
         } else {
             taken(address)
         };
@@ -125,7 +125,7 @@ pub(super) fn check(args: &CheckArgs) -> Result<(), CheckError> {
 /// What `--backend auto` would take, and why.
 fn backend(members_here: usize, interface: &Interface) -> String {
     if members_here > 1 {
-        return "backend of `auto`: udp, because several members are on this host, whose own traffic meets no hook".into();
+        return "backend of `auto`: udp, because several members are on this host, and local traffic bypasses the hooks".into();
     }
     match probe().only(&interface.name) {
         Ok(report) => {
@@ -145,7 +145,7 @@ fn keys(path: &Path) -> Result<String, KeyFileError> {
     let ids = KeyFile::load(path)?.ids();
     let owner = std::fs::metadata(path).map_or_else(|_| "its owner".into(), |about| name_of(about.uid()));
     Ok(format!(
-        "key file {}: {ids}; {owner} alone may read it, so the replica must run as {owner}",
+        "key file {}: {ids}; only {owner} can read it, so the replica must run as {owner}",
         path.display()
     ))
 }
@@ -164,10 +164,10 @@ fn taken(address: SocketAddr) -> Option<String> {
     }
     match bound {
         Err(error) if error.kind() == ErrorKind::AddrInUse && runs_replica(address) => {
-            println!("{address}: a replica runs there now");
+            println!("{address}: a replica is already running there");
             None
         }
-        Err(error) => Some(format!("its address {address} cannot be had: {error}")),
+        Err(error) => Some(format!("cannot bind {address}: {error}")),
         Ok(_) => None,
     }
 }

@@ -4,17 +4,17 @@ use clap::{Args, ValueEnum};
 
 use electrode_replica::node::config::{Durability, OffloadChoice};
 
-/// How packets are sent and handled.
+/// Network backend.
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq, Hash, ValueEnum)]
 pub enum BackendChoice {
-    /// eBPF where this machine can, else UDP, saying why.
+    /// eBPF if available; otherwise UDP, and the reason is reported.
     #[default]
     Auto,
-    /// The kernel fast path, or an error.
+    /// The kernel fast path; fails if it is unavailable.
     Ebpf,
     /// Kernel UDP with sendmmsg and recvmmsg.
     Udp,
-    /// Kernel UDP with one sendto a peer: the paper's baseline.
+    /// Kernel UDP with one sendto per peer: the paper's baseline.
     UdpSendto,
     /// Kernel UDP with one multicast for all peers.
     UdpMulticast,
@@ -39,12 +39,12 @@ impl std::fmt::Display for BackendChoice {
     }
 }
 
-/// Something that is there or not.
+/// Whether a feature is enabled.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Switch {
-    /// Without.
+    /// Disabled.
     Off,
-    /// With.
+    /// Enabled.
     On,
 }
 
@@ -86,7 +86,7 @@ pub enum TcChoice {
     /// tcx where the kernel has it (6.6), else clsact.
     #[default]
     Auto,
-    /// A tcx link, which goes away with the process.
+    /// A tcx link, which is detached when the process exits.
     Tcx,
     /// A filter on a clsact qdisc, which a small guard process removes.
     Clsact,
@@ -103,10 +103,10 @@ impl TcChoice {
     }
 }
 
-/// What of the fast path is used.
+/// Fast path options.
 #[derive(Clone, Debug, Args)]
 pub struct FastPathArgs {
-    /// Jobs that go to the kernel: broadcast, fast-ack, quorum, all or none.
+    /// Offloads to enable: broadcast, fast-ack, quorum, all or none.
     #[arg(long, value_name = "LIST", default_value = "all")]
     pub offloads: OffloadChoice,
     /// Where the ingress programs are attached.
@@ -114,16 +114,16 @@ pub struct FastPathArgs {
     pub hook: HookChoice,
 }
 
-/// How the replicas of one group run. How many there are is not part of it: what is asked of that differs.
+/// Options for the replicas of one group. Each command has its own option for their number, because the limits differ.
 #[derive(Clone, Debug, Args)]
 pub struct GroupArgs {
-    /// How packets are sent and handled.
+    /// Network backend.
     #[arg(long, value_enum, default_value_t)]
     pub backend: BackendChoice,
     #[command(flatten)]
     #[allow(missing_docs)]
     pub fast_path: FastPathArgs,
-    /// What an acknowledgement promises.
+    /// Durability of acknowledged writes.
     #[arg(long, value_enum, default_value_t)]
     pub durability: Durability,
 }

@@ -7,8 +7,8 @@ use clap::{Args, Subcommand};
 use super::status::Moment;
 
 /// What scripts rely on.
-const EXIT_CODES: &str = "Exit codes: 0 done, 1 failed (`status`: a replica does not answer; with `--wait`: the moment did not come), 2 wrong use, \
-                          3 `get` found no such key";
+const EXIT_CODES: &str = "Exit codes: 0 success, 1 failure (`status`: a replica does not respond, or `--wait` timed out), 2 usage \
+ error, 3 `get` found no such key";
 
 /// Options of `client`.
 #[derive(Debug, Args)]
@@ -17,10 +17,10 @@ pub struct ClientArgs {
     /// The group's cluster.toml.
     #[arg(long, global = true, value_name = "FILE", default_value = "cluster.toml")]
     pub config: PathBuf,
-    /// Give up after so long [default: request_timeout_ms of the configuration; a second for status].
+    /// Timeout in milliseconds [default: request_timeout_ms of the configuration; one second for status].
     #[arg(long, global = true, value_name = "MS", value_parser = clap::value_parser!(u64).range(1..=600_000))]
     pub timeout_ms: Option<u64>,
-    /// Network namespace from which the group is reached.
+    /// Network namespace from which to connect to the group.
     #[arg(long, global = true, value_name = "PATH")]
     pub netns: Option<PathBuf>,
     /// The request.
@@ -31,10 +31,8 @@ pub struct ClientArgs {
 /// Requests of `client`.
 #[derive(Debug, Subcommand)]
 pub enum ClientRequestArgs {
-    /// Print a key's value, byte by byte; a new line follows on a terminal alone.
-    #[command(
-        after_help = "Exit codes: 0 done, 1 failed, 2 wrong use, 3 there is no such key (and `(nil)` is printed)"
-    )]
+    /// Print a key's value as raw bytes; a newline is appended only on a terminal.
+    #[command(after_help = "Exit codes: 0 success, 1 failure, 2 usage error, 3 no such key (prints `(nil)`)")]
     Get {
         /// The key.
         key: String,
@@ -51,12 +49,12 @@ pub enum ClientRequestArgs {
         /// The key.
         key: String,
     },
-    /// Print what every replica says of itself.
+    /// Print the status of every replica.
     Status {
-        /// As JSON.
+        /// Print JSON.
         #[arg(long)]
         json: bool,
-        /// Wait for this first, for --timeout-ms at most [default: a minute].
+        /// First wait for this condition, for at most --timeout-ms [default: one minute].
         #[arg(long, value_enum, value_name = "MOMENT")]
         wait: Option<Moment>,
     },

@@ -146,23 +146,22 @@ pub fn run(command: Command) -> Result<u8, CommandError> {
 /// Takes a key file one step further and says what comes next.
 fn key(args: &KeyArgs) -> Result<(), KeyFileError> {
     let (file, step, next) = match args {
-        KeyArgs::New { file } => (file, Step::New, "give every member a copy and name it as key_file"),
-        KeyArgs::Add { file } => (file, Step::Add, "once every member has read it, `key send` the new one"),
-        KeyArgs::Send { file, id } => {
-            (file, Step::Send(*id), "once every member has read it, `key drop` the old one")
+        KeyArgs::New { file } => (file, Step::New, "copy it to every member and set key_file"),
+        KeyArgs::Add { file } => {
+            (file, Step::Add, "once every member has reloaded it, run `key send` with the new key")
         }
-        KeyArgs::Drop { file, id } => (file, Step::Drop(*id), "let every member read it"),
+        KeyArgs::Send { file, id } => {
+            (file, Step::Send(*id), "once every member has reloaded it, run `key drop` with the old key")
+        }
+        KeyArgs::Drop { file, id } => (file, Step::Drop(*id), "reload it on every member"),
         KeyArgs::Client { file, clients } => {
             let ids = edit::give_clients(file, clients)?;
-            println!(
-                "{}: {ids}. Next: give it to the clients, and name it as client_key_file",
-                clients.display()
-            );
+            println!("{}: {ids}. Next: copy it to the clients and set client_key_file", clients.display());
             return Ok(());
         }
     };
     let ids = edit::take(file, step)?;
-    println!("{}: {ids}. Next: {next} (a replica reads its file again on SIGHUP).", file.display());
+    println!("{}: {ids}. Next: {next} (a replica reloads its key file on SIGHUP).", file.display());
     Ok(())
 }
 

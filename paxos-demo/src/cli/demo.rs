@@ -10,16 +10,16 @@ use super::values::{replica_count, seconds};
 /// Options of `demo`.
 #[derive(Debug, Args)]
 pub struct DemoArgs {
-    /// Replicas of the group.
+    /// Number of replicas.
     #[arg(long, default_value_t = 5, value_parser = replica_count)]
     pub replicas: usize,
-    /// Length of each measured window.
+    /// Measurement duration per run, in seconds.
     #[arg(long, default_value_t = 3.0, value_parser = seconds)]
     pub seconds: f64,
-    /// eBPF beside UDP where possible (auto), or one of them alone.
+    /// Backend to run; auto compares eBPF with UDP where possible.
     #[arg(long, value_enum, default_value_t)]
     pub backend: BackendChoice,
-    /// Make a key for each group: replicas believe each other by it.
+    /// Generate a key for each group and authenticate messages between replicas.
     #[arg(long)]
     pub authenticated: bool,
     /// Write the report to this file.

@@ -11,25 +11,25 @@ use electrode_replica::node::config::Timeouts;
 /// Options of `failover`.
 #[derive(Debug, Args)]
 pub struct FailoverArgs {
-    /// Replicas of the group: at least three, or there is nobody to take over.
+    /// Number of replicas; a failover needs at least three.
     #[arg(long, default_value_t = 3, value_parser = surviving_count)]
     pub replicas: usize,
     #[command(flatten)]
     #[allow(missing_docs)]
     pub group: GroupArgs,
-    /// Make a key for the group: replicas believe each other by it.
+    /// Generate a group key and authenticate messages between replicas.
     #[arg(long)]
     pub authenticated: bool,
-    /// Ask the leaders to stop (SIGTERM), as for an upgrade, instead of killing them.
+    /// Stop leaders gracefully (SIGTERM), as for an upgrade, instead of killing them.
     #[arg(long)]
     pub planned: bool,
-    /// Load the group all the while with so many requests a second, and check every answer.
+    /// Run a background load of this many requests per second, and check every response.
     #[arg(long, value_name = "REQUESTS", value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
     pub rate: Option<u32>,
-    /// Leaders to kill.
+    /// Number of leaders to kill.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub kills: u32,
-    /// After so long a silent leader is suspected.
+    /// Milliseconds without contact after which followers suspect the leader.
     #[arg(long, value_name = "MS", default_value_t = Timeouts::default().leader_timeout_ms)]
     pub leader_timeout_ms: u64,
     /// Write the report to this file.

@@ -15,35 +15,35 @@ pub enum Leaders {
     /// All on one host.
     #[default]
     Together,
-    /// On the hosts in turns.
+    /// Round-robin across the hosts.
     Spread,
 }
 
 /// Options of `groups`.
 #[derive(Clone, Debug, Args)]
 pub struct GroupsArgs {
-    /// How many groups at a time.
+    /// Numbers of concurrent groups.
     #[arg(long, value_delimiter = ',', default_value = "1,2,4,8", value_parser = group_count)]
     pub groups: Vec<u16>,
-    /// Where their leaders are: together, spread.
+    /// Leader placement: together, spread.
     #[arg(long, value_enum, value_delimiter = ',', default_value = "together")]
     pub leaders: Vec<Leaders>,
-    /// Replicas of each group.
+    /// Replicas per group.
     #[arg(long, default_value_t = 3, value_parser = replica_count)]
     pub replicas: usize,
-    /// Clients of each group, each with one request under way.
+    /// Clients per group, each with one request in flight.
     #[arg(long, default_value_t = 16, value_parser = client_count)]
     pub clients: usize,
     /// Backends to compare: ebpf, udp, udp-sendto.
     #[arg(long, value_enum, value_delimiter = ',', default_value = "udp,ebpf")]
     pub backends: Vec<BackendChoice>,
-    /// Requests in a Prepare: 1 or auto.
+    /// Requests per Prepare: 1 or auto.
     #[arg(long, default_value = "1")]
     pub batch: Batch,
-    /// Length of a run's measured window.
+    /// Measurement duration per run, in seconds.
     #[arg(long, default_value_t = 5.0, value_parser = seconds)]
     pub seconds: f64,
-    /// Runs of each number of groups and backend.
+    /// Runs per group count and backend.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..=1000))]
     pub repeat: u16,
     /// Write the report to this file.

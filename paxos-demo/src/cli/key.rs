@@ -7,35 +7,35 @@ use clap::Subcommand;
 /// Steps of `key`.
 #[derive(Clone, Debug, Subcommand)]
 pub enum KeyArgs {
-    /// Make a key file with a new key, number 1.
+    /// Create a key file with a new key, ID 1.
     New {
-        /// The file; there must be none yet.
+        /// The key file, which must not exist yet.
         file: PathBuf,
     },
-    /// Add a new key, which is accepted and not sent with.
+    /// Add a new key, which is accepted but not yet used for sending.
     Add {
-        /// The file.
+        /// The key file.
         file: PathBuf,
     },
     /// Send with this key from now on.
     Send {
-        /// The file.
+        /// The key file.
         file: PathBuf,
-        /// Number of the key.
+        /// Key ID.
         id: u32,
     },
-    /// Make the file that clients need where cluster.toml names a client_key_file: it cannot speak for a member.
+    /// Create the file that clients need if cluster.toml sets client_key_file. It cannot authenticate a member.
     Client {
         /// The group's key file.
         file: PathBuf,
-        /// The clients' file; written over.
+        /// The client key file; overwritten if it exists.
         clients: PathBuf,
     },
-    /// Remove a key that is not sent with.
+    /// Remove a key that is not used for sending.
     Drop {
-        /// The file.
+        /// The key file.
         file: PathBuf,
-        /// Number of the key.
+        /// Key ID.
         id: u32,
     },
 }

@@ -56,7 +56,7 @@ pub(super) fn attend(mut signals: Signals, id: usize, mut others: Option<Client>
                 None => asked.stop.store(true, Ordering::Relaxed),
                 Some(TAKEN_BACK) => {
                     say(&asked.said, Leaving::No);
-                    tracing::info!("not stopping: the request was taken back");
+                    tracing::info!("not stopping: the request was cancelled");
                 }
                 Some(_) => break,
             }
@@ -94,12 +94,12 @@ fn await_others(others: &mut Client, id: usize, signals: &mut Signals, said: &Mu
         }
         if let Some(obstacle) = obstacle {
             if Instant::now() >= deadline {
-                tracing::warn!("stopping although {obstacle}: what only this replica knew is lost");
+                tracing::warn!("stopping although {obstacle}: data held only by this replica is lost");
                 return None;
             }
             if told.as_ref() != Some(&obstacle) && looks > 1 {
                 tracing::warn!(
-                    "still needed, since {obstacle}; stopping in {} s at the latest, or at the next signal",
+                    "delaying shutdown because {obstacle}; stopping in {} s at the latest, or at the next signal",
                     PATIENCE.as_secs()
                 );
                 told = Some(obstacle);

@@ -10,13 +10,13 @@ use electrode_replica::node::config::LogLevel;
 use tracing::Level;
 use tracing_subscriber::fmt::writer::MakeWriterExt;
 
-/// Form of the lines.
+/// Log format.
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum LogFormat {
-    /// Time, level, words, fields.
+    /// Time, level, message and fields.
     #[default]
     Text,
-    /// An object a line.
+    /// One JSON object per line.
     Json,
 }
 
@@ -92,7 +92,7 @@ impl Write for Stream {
         }
         let lost = LOST.swap(0, Ordering::Relaxed);
         if lost > 0 {
-            let told = format!("{lost} lines before this one are lost: nobody read them");
+            let told = format!("{lost} log lines were dropped because the reader was too slow");
             self.put(
                 match self.format {
                     LogFormat::Text => format!("{told}\n"),

@@ -22,13 +22,13 @@ pub struct MemberArgs {
     /// The group's cluster.toml.
     #[arg(long, global = true, value_name = "FILE", default_value = "cluster.toml")]
     pub config: PathBuf,
-    /// Only say whether it could be done.
+    /// Only check whether the change is possible.
     #[arg(long, global = true)]
     pub dry_run: bool,
-    /// Give up after so long; what is under way may still happen.
+    /// Timeout in seconds. A change in progress may still complete afterwards.
     #[arg(long, global = true, value_name = "S", default_value_t = Membership::TIMEOUT.as_secs(), value_parser = clap::value_parser!(u64).range(1..=86_400))]
     pub timeout_s: u64,
-    /// Network namespace from which the group is reached.
+    /// Network namespace from which to connect to the group.
     #[arg(long, global = true, value_name = "PATH")]
     pub netns: Option<PathBuf>,
     /// What to do.
@@ -39,54 +39,54 @@ pub struct MemberArgs {
 /// Requests of `member`.
 #[derive(Debug, Subcommand)]
 pub enum MemberRequestArgs {
-    /// Say who votes, and where all are.
+    /// List the voters and learners with their addresses.
     List,
-    /// Give replica N a vote, once it has what the others have. With an ADDRESS it is a new one.
+    /// Promote replica N to voter once it has caught up. With ADDRESS, add it as a new member first.
     Add {
-        /// Its index.
+        /// Replica index.
         #[arg(value_name = "N")]
         id: usize,
-        /// Where it will run, as 10.0.0.4:7100. All replicas learn it, and it is written into cluster.toml.
+        /// Address of the new member, such as 10.0.0.4:7100. It is sent to all replicas and written to cluster.toml.
         #[arg(value_parser = address)]
         address: Option<SocketAddr>,
-        /// It only follows.
-        #[arg(long, requires = "address")]
+        /// Add it as a learner, which replicates the log but does not vote.
+        #[arg(long = "learner", visible_alias = "no-vote", requires = "address")]
         no_vote: bool,
     },
-    /// Take replica N's vote. It follows until it is stopped.
+    /// Remove replica N from the voters. It remains a learner until it is stopped.
     Remove {
-        /// Its index.
+        /// Replica index.
         #[arg(value_name = "N")]
         id: usize,
     },
-    /// Give replica NEW a vote, then take that of OLD, which may be gone for good.
+    /// Promote replica NEW to voter, then remove OLD, which may be permanently down.
     Replace {
-        /// Who votes now.
+        /// The voter to remove.
         #[arg(value_name = "OLD")]
         old: usize,
-        /// Who is to vote.
+        /// The replica to promote.
         #[arg(value_name = "NEW")]
         new: usize,
-        /// Where NEW will run, if it is a new one.
+        /// Address of NEW, if it is a new member.
         #[arg(value_parser = address)]
         address: Option<SocketAddr>,
     },
-    /// Have all look for replica N at another address, once it has stopped where it is.
+    /// Change the address of replica N. Stop the replica first.
     Move {
-        /// Its index.
+        /// Replica index.
         #[arg(value_name = "N")]
         id: usize,
-        /// Where it will run, as 10.0.0.9:7100. It is written into cluster.toml, too.
+        /// New address, such as 10.0.0.9:7100. It is also written to cluster.toml.
         #[arg(value_parser = address)]
         address: SocketAddr,
     },
-    /// Write into cluster.toml who has come or moved since it was written.
+    /// Update cluster.toml with the members that were added or moved.
     Save,
 }
 
 fn address(written: &str) -> Result<SocketAddr, &'static str> {
     written.parse().map_err(
-        |_| "write 10.0.0.4:7100 or [fd00::4]:7100. A host's name goes into every cluster.toml instead",
+        |_| "expected an address such as 10.0.0.4:7100 or [fd00::4]:7100. To use a host name, put it in every cluster.toml",
     )
 }
 
@@ -103,7 +103,7 @@ pub enum MemberError {
     #[error("cannot reach the group: {0}")]
     Io(#[from] io::Error),
     /// Nobody has that index.
-    #[error("there is no replica {id}: they are 0 to {}. A new one comes by `member add {members} ADDRESS`", members - 1)]
+    #[error("there is no replica {id}: IDs are 0 to {}. Add a new one with `member add {members} ADDRESS`", members - 1)]
     NoSuchReplica {
         /// The index.
         id: usize,
@@ -112,7 +112,7 @@ pub enum MemberError {
     },
     /// A newcomer has the index of one that is in use.
     #[error(
-        "replica {id} is at {address}: a new one would be replica {members}, and this one goes elsewhere by `member move`"
+        "replica {id} is at {address}: add a new member as replica {members}, or change this address with `member move`"
     )]
     Taken {
         /// The index.
@@ -123,10 +123,10 @@ pub enum MemberError {
         members: usize,
     },
     /// Nothing would change.
-    #[error("replica {0} cannot take its own place")]
+    #[error("replica {0} cannot replace itself")]
     Same(usize),
     /// Nobody says who votes.
-    #[error("no replica answers, so nobody says who votes")]
+    #[error("no replica responds, so the current voters are unknown")]
     Silent,
     /// It was not changed.
     #[error("replica {id} {what}: {source}")]
@@ -139,7 +139,7 @@ pub enum MemberError {
         source: MembershipError,
     },
     /// The group knows more than the file.
-    #[error("cannot write the addresses into {}: {source}. The group has them: `member save` tries again", path.display())]
+    #[error("cannot write the addresses to {}: {source}. The group has stored them; retry with `member save`", path.display())]
     Save {
         /// The file.
         path: PathBuf,
@@ -167,7 +167,7 @@ pub(super) fn run(args: &MemberArgs) -> Result<(), MemberError> {
             operator.known(old)?;
             match operator.add(new, address, true)? {
                 Change::Done => drop(operator.vote(old, false)?),
-                Change::Possible => println!("Then replica {old} would lose its vote."),
+                Change::Possible => println!("Replica {old} would then be removed from the voters."),
             }
             Ok(())
         }
@@ -196,7 +196,7 @@ impl Operator<'_> {
         match self.place(id, to)? {
             Change::Done if votes => self.vote(id, true),
             Change::Done if self.members.get(id).is_some_and(|member| member.votes) => {
-                println!("Replica {id} has a vote, and keeps it until `member remove {id}`.");
+                println!("Replica {id} remains a voter until you run `member remove {id}`.");
                 Ok(Change::Done)
             }
             change => Ok(change),
@@ -204,13 +204,13 @@ impl Operator<'_> {
     }
 
     fn place(&mut self, id: usize, address: SocketAddr) -> Result<Change, MemberError> {
-        let unchanged = |source| MemberError::Unchanged { id, what: "was not put there", source };
+        let unchanged = |source| MemberError::Unchanged { id, what: "was not assigned that address", source };
         let change = self.group.move_to(id, address).map_err(unchanged)?;
         self.say(id, change, &format!("is at {address}"));
         if !self.args.dry_run {
             let how = match self.members.get(id) {
                 Some(_) => {
-                    "its data directory; without one by --replace (--bootstrap only if none ever ran under this index)"
+                    "its data directory; if it has none, use --replace (--bootstrap only if no replica ever ran with this index)"
                 }
                 None => "--bootstrap",
             };
@@ -225,21 +225,23 @@ impl Operator<'_> {
 
     fn vote(&mut self, id: usize, votes: bool) -> Result<Change, MemberError> {
         let (change, done, what) = match votes {
-            true => (self.group.add(id), "has a vote", "got no vote"),
-            false => (self.group.remove(id), "has no vote", "keeps its vote"),
+            true => (self.group.add(id), "is a voter", "was not promoted to voter"),
+            false => (self.group.remove(id), "is a learner", "remains a voter"),
         };
         let change = change.map_err(|source| MemberError::Unchanged { id, what, source })?;
         self.say(id, change, done);
         if !votes && !self.args.dry_run && self.group.list()?.iter().filter(|member| member.votes).count() < 3
         {
-            eprintln!("Fewer than three vote now: the group stands still whenever one of them is away.");
+            eprintln!(
+                "The group now has fewer than three voters: it is unavailable whenever one of them is down."
+            );
         }
         Ok(change)
     }
 
     fn say(&self, id: usize, change: Change, what: &str) {
         match change {
-            Change::Possible => println!("It could be done now that replica {id} {what}."),
+            Change::Possible => println!("Dry run: the change is possible. After it, replica {id} {what}."),
             Change::Done if self.args.dry_run => println!("Replica {id} {what} already."),
             Change::Done => println!("Replica {id} {what}."),
         }
@@ -251,7 +253,7 @@ impl Operator<'_> {
             return Err(MemberError::Silent);
         }
         if addresses == self.config.replicas {
-            println!("{} has all addresses.", path.display());
+            println!("{} is up to date.", path.display());
         } else if self.args.dry_run {
             println!("{} would be written.", path.display());
         } else {
@@ -271,22 +273,19 @@ impl Operator<'_> {
         let (voters, leader) =
             (voters(&statuses, config.voters()), leader(&statuses).map(|leader| leader.id.index()));
         for (id, (status, address)) in statuses.iter().zip(group.members()).enumerate() {
-            let vote = if voters.contains(&id) { "votes" } else { "has no vote" };
+            let vote = if voters.contains(&id) { "voter" } else { "learner" };
             let state = match status.as_ref().map(|status| status.replica.role) {
-                _ if leader == Some(id) => "leads",
-                None => "does not answer",
-                Some(RoleName::Follower | RoleName::Leader) => "follows",
-                Some(_) => "is not back yet",
+                _ if leader == Some(id) => "leader",
+                None => "does not respond",
+                Some(RoleName::Follower | RoleName::Leader) => "follower",
+                Some(_) => "not ready",
             };
             let place =
                 if config.replicas.get(id) == Some(address) { config.place(id) } else { address.to_string() };
             println!("replica {id} {place}: {vote}, {state}");
         }
         if group.members() != config.replicas {
-            eprintln!(
-                "{} is older than that: `member save` brings it up to date",
-                self.args.config.display()
-            );
+            eprintln!("{} is out of date: update it with `member save`", self.args.config.display());
         }
         Ok(())
     }

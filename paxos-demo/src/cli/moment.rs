@@ -142,7 +142,7 @@ fn obstacle(
         return None;
     }
     let Some(leader) = leader(statuses) else {
-        return Some("no replica leads".into());
+        return Some("there is no leader".into());
     };
     let goes = |id: usize| {
         statuses.get(id).and_then(Option::as_ref).is_some_and(|status| status.node.leaving == Leaving::Now)
@@ -152,13 +152,13 @@ fn obstacle(
     for replica in stay() {
         let (id, view, last_op) = (replica.id, replica.view, replica.last_op);
         if !matches!(replica.role, RoleName::Leader | RoleName::Follower) || view != leader.view {
-            return Some(format!("replica {id} is not back yet ({:?} in view {view})", replica.role));
+            return Some(format!("replica {id} is not ready ({:?} in view {view})", replica.role));
         }
         if replica.role == RoleName::Follower && cut_off(id.index()) {
-            return Some(format!("replica {id} hears no leader"));
+            return Some(format!("replica {id} has no contact with a leader"));
         }
         if committed.is_some_and(|committed| last_op < committed) {
-            return Some(format!("replica {id} does not have everything yet"));
+            return Some(format!("replica {id} has not caught up"));
         }
     }
     let members = voters.len();
@@ -167,10 +167,12 @@ fn obstacle(
     let needed = (members / 2 + 1).min(members - 1).max(1);
     if left < needed {
         if let Some(id) = voters.iter().find(|id| Some(**id) != leaving && goes(**id)) {
-            return Some(format!("replica {id} leaves"));
+            return Some(format!("replica {id} is shutting down"));
         }
         let silent = voters.iter().find(|id| statuses.get(**id).is_none_or(Option::is_none));
-        return Some(silent.map_or("there is no other".into(), |id| format!("replica {id} does not answer")));
+        return Some(
+            silent.map_or("there is no other voter".into(), |id| format!("replica {id} does not respond")),
+        );
     }
     let is_stalled = |replica: &&Status| stalled.is_some_and(|stalled| stalled.contains(&replica.id.index()));
     if let Some(Status { id, .. }) = stay().find(is_stalled)
@@ -180,7 +182,7 @@ fn obstacle(
             "replica {id} does not acknowledge new ops (check its disk and its link to the leader)"
         ));
     }
-    (committed.is_none() || stalled.is_none()).then(|| "it was looked at only once".into())
+    (committed.is_none() || stalled.is_none()).then(|| "replication progress is not confirmed yet".into())
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ pub struct PlotArgs {
     /// Reports of `bench --json` and `load --json`.
     #[arg(required = true, value_name = "REPORT")]
     pub reports: Vec<PathBuf>,
-    /// Where the pictures (SVG) go.
+    /// Output directory for the SVG charts.
     #[arg(long, value_name = "DIR")]
     pub out: PathBuf,
 }

@@ -25,7 +25,7 @@ pub enum PrivilegeError {
     },
     /// Only root can become somebody else.
     #[error(
-        "--user {name}: only root can become another user; leave it out to run as {current}, or start as root"
+        "--user {name}: only root can switch users; omit the option to run as {current}, or start as root"
     )]
     NotRoot {
         /// As given.
@@ -34,7 +34,7 @@ pub enum PrivilegeError {
         current: String,
     },
     /// Somebody else's, or one that has other names.
-    #[error("--user {name}: {} was not made here, or is no longer what was made: it stays whose it is", path.display())]
+    #[error("--user {name}: {} was not created by this process, or has been replaced: its owner is unchanged", path.display())]
     NotMade {
         /// The user.
         name: String,
@@ -42,7 +42,7 @@ pub enum PrivilegeError {
         path: PathBuf,
     },
     /// The process that started this one died meanwhile, and would have taken it along.
-    #[error("the process that started this replica is gone")]
+    #[error("the parent process of this replica has exited")]
     ParentGone,
     /// A system call failed.
     #[error("--user {name}: {what}: {source}")]
@@ -86,14 +86,14 @@ pub fn give_to(name: &str, path: &Path) -> Result<(), PrivilegeError> {
     let failed = |what| move |source| PrivilegeError::System { name: name.to_owned(), what, source };
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
     let file = rustix::fs::open(path, flags, Mode::empty())
-        .map_err(|e| failed("opening what was made for the user")(e.into()))?;
+        .map_err(|e| failed("opening a path created for the user")(e.into()))?;
     let stat = rustix::fs::fstat(&file).map_err(|e| failed("fstat")(e.into()))?;
     let is_dir = FileType::from_raw_mode(stat.st_mode) == FileType::Directory;
     if stat.st_uid != geteuid().as_raw() || !is_dir && stat.st_nlink != 1 {
         return Err(PrivilegeError::NotMade { name: name.to_owned(), path: path.to_owned() });
     }
     std::os::unix::fs::fchown(file, Some(user.uid.as_raw()), Some(user.gid.as_raw()))
-        .map_err(failed("giving the user what was made for it"))
+        .map_err(failed("changing the owner of a path created for the user"))
 }
 
 fn find(name: &str) -> Result<User, PrivilegeError> {
@@ -112,7 +112,7 @@ fn become_user(name: &str) -> Result<(), PrivilegeError> {
     if geteuid() != user.uid && !geteuid().is_root() {
         return Err(PrivilegeError::NotRoot { name: name.to_owned(), current: current_user() });
     }
-    let c_name = CString::new(user.name).map_err(|e| failed("the name")(e.into()))?;
+    let c_name = CString::new(user.name).map_err(|e| failed("invalid user name")(e.into()))?;
     // The kernel forgets with the user who is to end with whom.
     let dies_with_parent = parent_process_death_signal().map_err(|e| failed("prctl")(e.into()))?;
     let parent = getppid();

@@ -20,8 +20,8 @@ pub enum ReachError {
     Netns(#[from] FabricError),
     /// The addresses mean something elsewhere.
     #[error(
-        "the addresses in {} exist only in the network of the `paxos-demo cluster` that keeps this group up. Nothing was sent; \
-         reach the group from there, with --netns {}", config.display(), netns.display()
+        "the addresses in {} exist only in the network of the `paxos-demo cluster` that runs this group. \
+         Nothing was sent; connect with --netns {}", config.display(), netns.display()
     )]
     Elsewhere {
         /// The cluster.toml.
@@ -31,8 +31,8 @@ pub enum ReachError {
     },
     /// The addresses mean nothing any more.
     #[error(
-        "the addresses in {} existed only in the network of a `paxos-demo cluster` that has ended. Nothing was sent; \
-         start it again as it was, with --data-dir {}", config.display(), dir.display()
+        "the addresses in {} existed only in the network of a `paxos-demo cluster` that has exited. Nothing \
+         was sent; restart it with the same options and --data-dir {}", config.display(), dir.display()
     )]
     Gone {
         /// The cluster.toml.

@@ -24,7 +24,7 @@ pub(super) struct RecoverArgs {
     /// Stop waiting for the group after this many seconds.
     #[arg(long, value_name = "S", default_value_t = Membership::TIMEOUT.as_secs(), value_parser = clap::value_parser!(u64).range(1..=86_400))]
     timeout_s: u64,
-    /// Network namespace from which the group is reached.
+    /// Network namespace from which to connect to the group.
     #[arg(long, value_name = "PATH")]
     netns: Option<PathBuf>,
 }

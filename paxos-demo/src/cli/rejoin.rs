@@ -10,26 +10,27 @@ use super::values::{client_count, seconds, surviving_count};
 /// Options of `rejoin`.
 #[derive(Debug, Args)]
 pub struct RejoinArgs {
-    /// Replicas of the group: at least three, or the others could not go on.
+    /// Number of replicas; at least three, so that a quorum remains.
     #[arg(long, default_value_t = 3, value_parser = surviving_count)]
     pub replicas: usize,
     #[command(flatten)]
     #[allow(missing_docs)]
     pub group: GroupArgs,
-    /// Clients, which together ask half as much as they could.
+    /// Number of clients. Together they send at half of their maximum rate.
     #[arg(long, default_value_t = 16, value_parser = client_count)]
     pub clients: usize,
-    /// Size of the state that is fetched, in MB.
+    /// Size of the transferred state, in MB.
     #[arg(long, value_name = "MB", default_value_t = 1000, value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
     pub state_mb: u64,
-    /// Time between the follower's death and its start, which is not measured. A virtual machine may stand still meanwhile, while its
-    /// host takes back the memory that was freed.
+    /// Unmeasured delay between killing and restarting the follower. A virtual machine may stall during it, while its
+    /// host reclaims the freed memory.
     #[arg(long, default_value_t = 0, value_name = "SECONDS")]
     pub away: u16,
-    /// Length of the windows that are compared with it. A machine's rare stalls count alike only if they are about as long as the transfer.
+    /// Duration of the baseline windows. Choose about the duration of the transfer, so that rare machine stalls affect
+    /// both equally.
     #[arg(long, default_value_t = 5.0, value_parser = seconds)]
     pub seconds: f64,
-    /// Times to do it with one group.
+    /// Number of repetitions on the same group.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=1000))]
     pub repeat: u16,
     /// Write the report to this file.
@@ -43,10 +44,10 @@ pub struct RegroupArgs {
     #[command(flatten)]
     #[allow(missing_docs)]
     pub group: GroupArgs,
-    /// Clients, which together ask half as much as they could.
+    /// Number of clients. Together they send at half of their maximum rate.
     #[arg(long, default_value_t = 16, value_parser = client_count)]
     pub clients: usize,
-    /// Length of a window, in which three become five and three again.
+    /// Duration of a window, in which the group grows from three voters to five and shrinks to three.
     #[arg(long, default_value_t = 5.0, value_parser = seconds)]
     pub seconds: f64,
     /// Pairs of windows.

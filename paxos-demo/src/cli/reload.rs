@@ -22,19 +22,20 @@ const PATIENCE: Duration = Duration::from_secs(10);
 /// Between two questions.
 const PAUSE: Duration = Duration::from_millis(20);
 
-const FIXED: &str = "the file differs in what cannot change while a group runs. Put back `group`, `durability`, `log_slots`, \
-                     `payload_bytes_max`, whether there is a `key_file`, and the replicas with a vote; `paxos-demo member` changes those";
+const FIXED: &str = "the file changes a setting that is fixed while the group runs. Revert changes to `group`, `durability`, \
+ `log_slots`, `payload_bytes_max`, the presence of `key_file`, and the voters; use `paxos-demo member` to \
+ change voters";
 
 /// Options of `reload`.
 #[derive(Debug, Args)]
 pub struct ReloadArgs {
-    /// The group's cluster.toml, as changed. The one that the replicas were started with.
+    /// The edited cluster.toml. It must be the file that the replicas were started with.
     #[arg(long, value_name = "FILE", default_value = "cluster.toml")]
     pub config: PathBuf,
-    /// Only this replica, not all that run on this machine.
+    /// Reload only this replica [default: all on this machine].
     #[arg(long)]
     pub id: Option<u8>,
-    /// Network namespace from which the group is reached.
+    /// Network namespace from which to connect to the group.
     #[arg(long, value_name = "PATH")]
     pub netns: Option<PathBuf>,
 }
@@ -43,21 +44,19 @@ pub struct ReloadArgs {
 #[derive(Debug, thiserror::Error)]
 pub enum ReloadError {
     /// There is nobody to ask.
-    #[error("{0} on this machine answers. Run this command on a replica's host. If one runs here, {FIXED}")]
+    #[error("{0} on this machine responds. Run this command on a replica's host. If one runs here, {FIXED}")]
     Nobody(String),
     /// It would be left with other settings than its neighbours.
-    #[error("replica {0} runs here and does not answer: it hangs, or {FIXED}")]
+    #[error("replica {0} runs here but does not respond: either it hangs, or {FIXED}")]
     Silent(usize),
     /// It would read something else than what was checked.
-    #[error("replica {0} reads {file}, which is another text: change that file", file = .1.display())]
+    #[error("replica {0} reads {file}, which has different contents: edit that file", file = .1.display())]
     OtherFile(usize, PathBuf),
     /// SIGHUP would end it.
-    #[error(
-        "replica {0} runs a release that does not say whether it can read its files again: restart it instead"
-    )]
+    #[error("replica {0} runs a release that does not report reload support: restart it instead")]
     Unable(usize),
     /// It was asked.
-    #[error("replica {0} has not read its files within {s} s: what it writes says why", s = PATIENCE.as_secs())]
+    #[error("replica {0} did not reload within {s} s: see its log", s = PATIENCE.as_secs())]
     Late(usize),
 }
 
@@ -71,7 +70,7 @@ pub(super) fn reload(args: &ReloadArgs) -> Result<u8, CommandError> {
         return Err(ServeError::NoSuchReplica { id, config: args.config.clone(), members }.into());
     }
     let mut client = Client::open(Group::with_key_of(&config)?).map_err(system("open a socket"))?;
-    let statuses = client.statuses(ANSWER_TIMEOUT).map_err(system("ask for status"))?;
+    let statuses = client.statuses(ANSWER_TIMEOUT).map_err(system("query the status"))?;
 
     // All are checked before any is asked.
     let (mut here, mut others) = (Vec::new(), Vec::new());
@@ -82,7 +81,8 @@ pub(super) fn reload(args: &ReloadArgs) -> Result<u8, CommandError> {
             Some((process, node)) => {
                 let count = node.reloads.as_ref().ok_or(ReloadError::Unable(id))?.count;
                 let process = process?;
-                let (name, path) = process.config().map_err(system("see which file the replica reads"))?;
+                let (name, path) =
+                    process.config().map_err(system("find the replica's configuration file"))?;
                 if fs::read(path).is_ok_and(|own| fs::read(&args.config).is_ok_and(|checked| checked != own))
                 {
                     return Err(ReloadError::OtherFile(id, name).into());
@@ -99,9 +99,9 @@ pub(super) fn reload(args: &ReloadArgs) -> Result<u8, CommandError> {
     for (id, process, count) in here {
         process.signal(Signal::HUP).map_err(system("signal the replica"))?;
         let Reloads { refused, said, .. } = await_reload(&mut client, id, count)?;
-        let said = if said.is_empty() { "what it writes has the details" } else { &said };
+        let said = if said.is_empty() { "see its log for details" } else { &said };
         if refused {
-            eprintln!("error: replica {id} refuses a file: {said}");
+            eprintln!("error: replica {id} rejected a file: {said}");
             code = EXIT_FAILED;
         } else {
             println!("Replica {id}: {said}");
@@ -109,7 +109,7 @@ pub(super) fn reload(args: &ReloadArgs) -> Result<u8, CommandError> {
     }
     if !others.is_empty() {
         println!(
-            "Elsewhere or silent, and not asked: {}. Each that runs needs the same file.",
+            "Not reloaded (remote or unreachable): {}. Every running replica needs the same file.",
             others.join(", ")
         );
     }
@@ -119,7 +119,7 @@ pub(super) fn reload(args: &ReloadArgs) -> Result<u8, CommandError> {
 fn await_reload(client: &mut Client, id: usize, before: u32) -> Result<Reloads, CommandError> {
     let deadline = Instant::now() + PATIENCE;
     while Instant::now() < deadline {
-        let status = client.statuses(10 * PAUSE).map_err(system("ask for status"))?.swap_remove(id);
+        let status = client.statuses(10 * PAUSE).map_err(system("query the status"))?.swap_remove(id);
         match status.map(|status| status.node) {
             Some(Node { reloads: Some(reloads), .. }) if reloads.count != before => return Ok(reloads),
             _ => std::thread::sleep(PAUSE),

@@ -18,10 +18,10 @@ pub struct ReplicaArgs {
     /// The group's cluster.toml.
     #[arg(long, value_name = "FILE", default_value = "cluster.toml")]
     pub config: PathBuf,
-    /// Index of this replica in it.
+    /// Index of this replica in cluster.toml.
     #[arg(long)]
     pub id: u8,
-    /// How packets are sent and handled.
+    /// Network backend.
     #[arg(long, value_enum, default_value_t)]
     pub backend: BackendChoice,
     /// Interface that reaches the other members [default: the one that holds this replica's address].
@@ -36,62 +36,64 @@ pub struct ReplicaArgs {
     /// Serve Redis clients (RESP) on this address.
     #[arg(long, value_name = "ADDR")]
     pub resp: Option<SocketAddr>,
-    /// Let in Redis clients that know a password of this file, which has one a line; it is read whenever one is said.
+    /// Require a password from this file (one per line) from Redis clients. The file is read at each authentication
+    /// attempt.
     #[arg(long, value_name = "FILE", requires = "redis")]
     pub resp_passwords: Option<PathBuf>,
-    /// Serve Redis clients that encrypt (TLS) on this address.
+    /// Serve Redis clients over TLS on this address.
     #[arg(long, value_name = "ADDR", requires = "resp_cert")]
     pub resp_tls: Option<SocketAddr>,
-    /// Its certificate, with those between it and its authority (PEM); a renewed one is taken over.
+    /// TLS certificate and its intermediates (PEM); reloaded when it changes.
     #[arg(long, value_name = "FILE", requires = "resp_key")]
     pub resp_cert: Option<PathBuf>,
-    /// The key of the certificate (PEM).
+    /// Private key of the certificate (PEM).
     #[arg(long, value_name = "FILE", requires = "resp_tls")]
     pub resp_key: Option<PathBuf>,
-    /// Serve Redis clients of this machine through a socket at this path.
+    /// Serve Redis clients on a Unix socket at this path.
     #[arg(long, value_name = "PATH")]
     pub resp_unix: Option<PathBuf>,
-    /// Redis clients at a time; fewer if the process may not have two descriptors for each.
+    /// Maximum number of Redis connections; reduced if the file descriptor limit does not allow two per connection.
     #[arg(long, value_name = "N", default_value_t = CONNECTIONS_MAX as u32, value_parser = value_parser!(u32).range(1..=1_000_000))]
     pub resp_connections: u32,
-    /// Memory, in MiB, for long requests of all Redis clients that have not arrived as a whole.
+    /// Total buffer memory, in MiB, for partially received large Redis requests.
     #[arg(long, value_name = "MIB", default_value_t = (INPUT_BYTES_MAX >> 20) as u32, value_parser = value_parser!(u32).range(2..=65_536))]
     pub resp_buffers: u32,
-    /// Longest argument, in bytes, that a Redis client may send: a value, a key, a script.
+    /// Maximum size, in bytes, of a Redis argument (a value, key or script).
     #[arg(long, value_name = "BYTES", default_value_t = ARGUMENT_BYTES_MAX as u32, value_parser = value_parser!(u32).range(64..=ARGUMENT_BYTES_MAX as i64))]
     pub resp_argument_bytes: u32,
     /// Serve metrics on this address.
     #[arg(long, value_name = "ADDR")]
     pub metrics: Option<SocketAddr>,
-    /// How its events are written: with warnings on stderr, the rest on stdout.
+    /// Log format. Warnings go to stderr, other events to stdout.
     #[arg(long, value_enum, value_name = "FORMAT", default_value_t)]
     pub log: LogFormat,
-    /// Where the replica keeps what it must not forget: its view in every mode, its log with `disk` and `process`. Without it
-    /// the replica cannot come back once it has ended.
+    /// Directory for persistent state: the view in every durability mode, and the log with `disk` and `process`.
+    /// Without it, the replica cannot rejoin after it exits.
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
-    /// Where the kernel's part of the log is kept with durability `process`, on a BPF file system. In a container, bind-mount
-    /// the host's: the container's own is lost when it exits [default: /sys/fs/bpf/electrode].
+    /// Directory on a BPF file system for the pinned log of durability `process`. In a container, bind-mount the
+    /// host's: the container's own is lost when it exits [default: /sys/fs/bpf/electrode].
     #[arg(long, value_name = "DIR")]
     pub kernel_logs: Option<PathBuf>,
-    /// This is the replica's very first start: the data directory may be empty.
+    /// Allow an empty data directory. Use only for the replica's first start.
     #[arg(long)]
     pub bootstrap: bool,
-    /// This replica takes the place of one whose data directory is lost: it may be empty, and the others have what was in it.
-    /// The lost one must not run again.
+    /// Replace a replica whose data directory is lost: allow an empty directory and recover from the other replicas.
+    /// The lost replica must never run again.
     #[arg(long, conflicts_with = "bootstrap", requires = "data_dir")]
     pub replace: bool,
-    /// Begin a new group although members are missing. If one of them belonged to this group before, all that it knows is lost.
+    /// Form a new group even though members are missing. If one of them belonged to this group before, all its data is
+    /// lost.
     #[arg(long, requires = "bootstrap")]
     pub without_missing: bool,
-    /// What an acknowledgement promises [default: as in the configuration].
+    /// Durability of acknowledged writes [default: as in the configuration].
     #[arg(long, value_enum)]
     pub durability: Option<Durability>,
-    /// Run as this user, if started as root. Whoever it runs as, it has no capabilities once it has opened its
-    /// endpoint; the data directory must be that user's.
+    /// Switch to this user, if started as root. The user must own the data directory. The replica always drops all
+    /// capabilities after opening its endpoint.
     #[arg(long, value_name = "NAME")]
     pub user: Option<String>,
-    /// Network namespace to enter after the RESP listener is open, which stays outside.
+    /// Network namespace to enter after opening the RESP listener, which stays in the original namespace.
     #[arg(long, value_name = "PATH")]
     pub netns: Option<PathBuf>,
 }

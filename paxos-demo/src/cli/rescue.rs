@@ -20,7 +20,7 @@ use crate::store::KvStore;
 #[derive(Debug, thiserror::Error)]
 pub enum RescueError {
     /// Nothing there to open.
-    #[error("{} is no data directory: a replica's has a file {}", .0.display(), STATE_FILE)]
+    #[error("{} is not a data directory: it has no file {}", .0.display(), STATE_FILE)]
     NoDirectory(PathBuf),
     /// The directory.
     #[error(transparent)]
@@ -63,7 +63,7 @@ pub(super) fn rescue(
     if let Some((_, bytes)) = &snapshot
         && matches!(Contents::of(Cursor::new(bytes)), Ok(Contents::Application))
     {
-        let (path, evidence) = (data_dir.to_owned(), "its snapshot has another format".into());
+        let (path, evidence) = (data_dir.to_owned(), "its snapshot has an unsupported format".into());
         return Err(StorageError::WrongMachine { path, expected: store.machine_id(), evidence }.into());
     }
     let (mut service, mut op) = match &snapshot {

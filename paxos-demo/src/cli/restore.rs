@@ -32,16 +32,16 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// Options of `restore`.
 #[derive(Debug, Args)]
 pub struct RestoreArgs {
-    /// The cluster.toml of the group that gets the keys.
+    /// The cluster.toml of the destination group.
     #[arg(long, value_name = "FILE", default_value = "cluster.toml")]
     pub config: PathBuf,
-    /// Write into a group that has keys already: those of the backup replace theirs, the others stay.
+    /// Restore into a non-empty group. Keys in the backup overwrite existing ones; other keys are kept.
     #[arg(long)]
     pub merge: bool,
-    /// Network namespace from which the group is reached.
+    /// Network namespace from which to connect to the group.
     #[arg(long, value_name = "PATH")]
     pub netns: Option<PathBuf>,
-    /// What `backup` made.
+    /// A file created by `backup`.
     #[arg(value_name = "FILE")]
     pub file: PathBuf,
 }
@@ -64,7 +64,7 @@ pub enum RestoreError {
         source: io::Error,
     },
     /// It is no backup of a store, or damaged.
-    #[error("{file} cannot be restored: {source}. `paxos-demo backup` makes files that can")]
+    #[error("{file} cannot be restored: {source}. Use a file created by `paxos-demo backup`")]
     NoBackup {
         /// The file.
         file: String,
@@ -72,13 +72,13 @@ pub enum RestoreError {
         source: SnapshotError,
     },
     /// There is something already.
-    #[error("the group has {0} keys; start a new one, or add the backup's keys to them with --merge")]
+    #[error("the group has {0} keys; restore into a new group, or add the backup's keys with --merge")]
     NotEmpty(i64),
     /// The group cannot be asked.
     #[error(transparent)]
     NotAsked(#[from] Reason),
     /// A write failed. To write all again does no harm.
-    #[error("{written} of {keys} keys were written when this happened: {source}. Repeat it with --merge")]
+    #[error("{written} of {keys} keys were written before this error: {source}. Retry with --merge")]
     Write {
         /// Those that are there.
         written: usize,

@@ -39,7 +39,7 @@ pub enum ServeError {
     #[error(transparent)]
     KeyFile(#[from] KeyFileError),
     /// The index is not in it.
-    #[error("--id {id}: {} names replicas 0 to {}", config.display(), members - 1)]
+    #[error("--id {id}: {} lists replicas 0 to {}", config.display(), members - 1)]
     NoSuchReplica {
         /// The index.
         id: u8,
@@ -49,7 +49,7 @@ pub enum ServeError {
         members: usize,
     },
     /// A durability that needs a directory.
-    #[error("durability {0} keeps its log in a directory: say where with --data-dir")]
+    #[error("durability {0} needs a directory for its log: specify --data-dir")]
     NoDirectory(Durability),
     /// Nobody returns this any more.
     #[error("--metrics is not available in this version")]
@@ -83,14 +83,14 @@ pub enum ServeError {
     Certificate(#[from] CertificateError),
     /// Anybody could come in.
     #[error(
-        "Redis clients of other hosts would need no password on {0}, and the group is protected: give --resp-passwords, or listen on \
-         127.0.0.1"
+        "the group is authenticated, but remote Redis clients would need no password on {0}: specify \
+         --resp-passwords, or listen on 127.0.0.1"
     )]
     Open(SocketAddr),
     /// Anybody could go round the passwords.
     #[error(
-        "Redis clients need a password, but whoever reaches {0} over UDP would need nothing: give clients a key (`paxos-demo key client`, \
-         and client_key_file in cluster.toml)"
+        "Redis clients need a password, but UDP clients on {0} would be unauthenticated: create a key with \
+         `paxos-demo key client` and set client_key_file in cluster.toml"
     )]
     OpenOverUdp(SocketAddr),
     /// Nobody could be let in.
@@ -109,8 +109,8 @@ pub enum ServeError {
     Privileges(#[from] PrivilegeError),
     /// The data directory is not this user's.
     #[error(
-        "{source}. The replica runs as {user}, without root's right to everybody's files: give it the directory \
-         (chown -R {user} {})", dir.display()
+        "{source}. The replica runs as {user}, without root's permission override: make that user the owner \
+         of the directory (chown -R {user} {})", dir.display()
     )]
     Forbidden {
         /// The directory.
@@ -156,7 +156,7 @@ pub fn run_replica(args: &ReplicaArgs) -> Result<(), ServeError> {
         if config.protected {
             return Err(ServeError::Open(addr));
         }
-        tracing::warn!("Redis clients on other hosts need no password: --resp-passwords asks for one");
+        tracing::warn!("Redis clients on other hosts need no password: use --resp-passwords to require one");
     }
     if args.resp_passwords.is_some() && config.client_key_file.is_none() {
         let own = config.replicas[usize::from(args.id)];
@@ -224,7 +224,7 @@ pub fn run_replica(args: &ReplicaArgs) -> Result<(), ServeError> {
         .open()
         .map_err(|error| refused(error, args.data_dir.as_deref()))?;
     if let Some(Err(error)) = args.data_dir.as_deref().map(|dir| names::remember(&config, dir)) {
-        tracing::warn!("where the group's hosts are cannot be written down: {error}");
+        tracing::warn!("cannot save the resolved member addresses: {error}");
     }
     for warning in opened.warnings() {
         tracing::warn!(replica = args.id, "{warning}");

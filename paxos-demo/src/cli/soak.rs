@@ -30,25 +30,25 @@ impl From<SoakBackend> for BackendChoice {
 /// Options of `soak`.
 #[derive(Clone, Debug, Args)]
 pub struct SoakArgs {
-    /// Replicas of the group.
+    /// Number of replicas.
     #[arg(long, default_value_t = 5, value_parser = replica_count)]
     pub replicas: usize,
-    /// Clients, each with one request under way.
+    /// Number of clients, each with one request in flight.
     #[arg(long, default_value_t = 64, value_parser = client_count)]
     pub clients: usize,
-    /// Length of the load.
+    /// Duration of the load, in seconds.
     #[arg(long, default_value_t = 600.0, value_parser = seconds)]
     pub seconds: f64,
-    /// How packets are sent and handled.
+    /// Network backend.
     #[arg(long, value_enum, default_value_t)]
     pub backend: SoakBackend,
     /// Where the ingress programs are attached.
     #[arg(long, value_enum, default_value_t)]
     pub hook: HookChoice,
-    /// Requests in a Prepare: 1 or auto.
+    /// Requests per Prepare: 1 or auto.
     #[arg(long, default_value = "auto")]
     pub batch: Batch,
-    /// Without or with keys.
+    /// Message authentication.
     #[arg(long, value_enum, default_value = "off")]
     pub authentication: Switch,
     /// Write the report to this file.

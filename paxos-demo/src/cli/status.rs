@@ -23,7 +23,7 @@ const FAR_OPS: u64 = 50_000;
 /// What `client status` waits for.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Moment {
-    /// Any one replica can be stopped: the others have everything and go on.
+    /// Any one replica can be stopped: the others are up to date and the group stays available.
     Safe,
 }
 
@@ -43,7 +43,7 @@ pub(super) fn status(
             None => client.statuses(timeout.unwrap_or(ANSWER_TIMEOUT)).map(|statuses| (statuses, None)),
             Some(Moment::Safe) => lookout.wait(&mut client, None, left.min(LOCATE_AGAIN)),
         };
-        let (statuses, obstacle) = look.map_err(system("ask for status"))?;
+        let (statuses, obstacle) = look.map_err(system("query the status"))?;
         if obstacle.is_none() || Instant::now() >= deadline {
             break (config, statuses, obstacle);
         }
@@ -54,7 +54,7 @@ pub(super) fn status(
         print(&statuses, &config);
     }
     if let Some(obstacle) = &obstacle {
-        eprintln!("error: no replica may be stopped now: {obstacle}");
+        eprintln!("error: it is not safe to stop a replica now: {obstacle}");
     }
     // Whoever waits for a moment has it, also if a replica is silent.
     let answers = |id: &usize| statuses.get(*id).is_some_and(Option::is_some);
@@ -70,22 +70,22 @@ fn print(statuses: &[Option<NodeStatus>], config: &ClusterConfig) {
     for (id, status) in statuses.iter().enumerate() {
         let address = config.place(id);
         let Some(NodeStatus { replica, node }) = status else {
-            println!("replica {id} {address}: does not answer");
+            println!("replica {id} {address}: does not respond");
             continue;
         };
         println!(
             "replica {id} {address}: {:?}{} in view {}{}{}, last op {}, committed {}, applied {}, {} keys in {}, digest {}, backend {} \
              {}{}{}",
             replica.role,
-            if replica.observes { " without a vote" } else { "" },
+            if replica.observes { " (learner)" } else { "" },
             replica.view,
-            if node.cut_off && replica.role == RoleName::Follower { ", hears no leader" } else { "" },
+            if node.cut_off && replica.role == RoleName::Follower {
+                ", no contact with a leader"
+            } else {
+                ""
+            },
             replica.transfer.map_or_else(String::new, |transfer| {
-                format!(
-                    ", has {} of {} MiB of the state that it fetches",
-                    transfer.bytes >> 20,
-                    transfer.of_bytes >> 20
-                )
+                format!(", state transfer at {} of {} MiB", transfer.bytes >> 20, transfer.of_bytes >> 20)
             }),
             replica.last_op,
             replica.commit,
@@ -96,9 +96,7 @@ fn print(statuses: &[Option<NodeStatus>], config: &ClusterConfig) {
             node.backend,
             node.hook,
             node.keys.as_ref().map_or_else(String::new, |keys| format!(", authenticated: {keys}")),
-            node.bypassed
-                .as_ref()
-                .map_or_else(String::new, |why| format!(", its fast path is not in use: {why}")),
+            node.bypassed.as_ref().map_or_else(String::new, |why| format!(", fast path bypassed: {why}")),
         );
     }
     // Apart from the lines, a replica each, which scripts read.
@@ -126,15 +124,15 @@ fn in_words(statuses: &[Option<NodeStatus>], voters: &[usize]) -> String {
     let (place, size) = (with(true), voters.len());
     let silent = voters.iter().filter(|id| is_silent(**id)).count();
     let serving = match leader {
-        None => "not serving: no replica leads".to_owned(),
+        None => "not serving: there is no leader".to_owned(),
         Some(replica) if replica.role != RoleName::Leader => {
-            format!("led by replica {}, which cannot be reached from here", replica.leader)
+            format!("led by replica {}, which is unreachable from here", replica.leader)
         }
         Some(_) if place > size / 2 => "serving".to_owned(),
         Some(replica) if place + silent > size / 2 => {
-            format!("led by replica {}; whether others follow cannot be seen from here", replica.id)
+            format!("led by replica {}; its quorum cannot be confirmed from here", replica.id)
         }
-        Some(_) => "not serving: too few replicas follow the one that leads".to_owned(),
+        Some(_) => "not serving: the leader has too few followers".to_owned(),
     };
     let fast: Vec<String> = answers()
         .filter(|status| status.node.has_programs() && status.node.bypassed.is_none())
@@ -143,26 +141,26 @@ fn in_words(statuses: &[Option<NodeStatus>], voters: &[usize]) -> String {
     let fast = match fast.len() {
         0 => "no fast path".to_owned(),
         all if all == statuses.len() => "fast path on all".to_owned(),
-        _ => format!("fast path on {} alone", fast.join(", ")),
+        _ => format!("fast path only on {}", fast.join(", ")),
     };
     let observers = match (0..statuses.len()).filter(|id| !voters.contains(id)).count() {
         0 => String::new(),
-        all => format!(", {} of {all} without a vote", with(false)),
+        all => format!(", {} of {all} learners", with(false)),
     };
     let unknown: Vec<String> =
         voters.iter().filter(|id| **id >= statuses.len()).map(usize::to_string).collect();
     let unknown = match &unknown[..] {
         [] => String::new(),
-        some => format!("; the cluster.toml here lacks replica {}, which votes", some.join(", ")),
+        some => format!("; the local cluster.toml lacks replica {}, which is a voter", some.join(", ")),
     };
     let narrow = answers().find(|status| !status.node.narrow.is_empty()).map_or_else(String::new, |status| {
-        format!("; long packets get lost on the way, as the log of replica {} says", status.replica.id)
+        format!("; large packets are being lost (path MTU), see the log of replica {}", status.replica.id)
     });
     let commit = answers().filter(is_with).map(|status| status.replica.commit.0).max().unwrap_or(0);
     let lacks = |status: &NodeStatus| commit.saturating_sub(status.replica.last_op.0);
     let behind: String = answers()
         .filter(|status| is_with(status) && lacks(status) >= FAR_OPS)
-        .map(|status| format!("; replica {} lacks {} ops", status.replica.id.index(), lacks(status)))
+        .map(|status| format!("; replica {} lags by {} ops", status.replica.id.index(), lacks(status)))
         .collect();
     format!("{place} of {size}{observers}, {serving}, {fast}{behind}{unknown}{narrow}")
 }

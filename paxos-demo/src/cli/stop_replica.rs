@@ -28,13 +28,13 @@ pub struct StopArgs {
     /// The group's cluster.toml.
     #[arg(long, value_name = "FILE", default_value = "cluster.toml")]
     pub config: PathBuf,
-    /// Index of the replica in it.
+    /// Index of the replica in cluster.toml.
     #[arg(long)]
     pub id: u8,
-    /// Network namespace from which the group is reached.
+    /// Network namespace from which to connect to the group.
     #[arg(long, value_name = "PATH")]
     pub netns: Option<PathBuf>,
-    /// Stop it at once, even if what only it knows is lost.
+    /// Stop immediately, even if data held only by this replica is lost.
     #[arg(long)]
     pub force: bool,
 }
@@ -44,8 +44,8 @@ pub struct StopArgs {
 pub enum StopError {
     /// Nobody says which process it is.
     #[error(
-        "replica {id} does not answer at {address}: it does not run, it hangs, or it has another cluster.toml. If its process \
-         is still there, send it SIGTERM on its host"
+        "replica {id} does not respond at {address}: it is down, hangs, or uses a different cluster.toml. If \
+         its process still exists, send it SIGTERM on its host"
     )]
     Silent {
         /// Its index.
@@ -55,8 +55,8 @@ pub enum StopError {
     },
     /// Its process is not here.
     #[error(
-        "replica {id} does not run here: it says that it is process {pid}, and no process of that number has {address} on \
-         this machine. Run this command on the replica's host, or in its container"
+        "replica {id} does not run here: it reports PID {pid}, but no local process with that PID is bound to \
+         {address}. Run this command on the replica's host, or in its container"
     )]
     Elsewhere {
         /// Its index.
@@ -68,8 +68,8 @@ pub enum StopError {
     },
     /// Its process may be here.
     #[error(
-        "cannot tell whether process {pid} is replica {id}: {source}. Run this command on the replica's host, as root, or as the user \
-         that started it"
+        "cannot verify that process {pid} is replica {id}: {source}. Run this command on the replica's host, \
+         as root or as the user that started it"
     )]
     Hidden {
         /// Its index.
@@ -81,8 +81,8 @@ pub enum StopError {
     },
     /// Another program, to which signals may mean something else.
     #[error(
-        "process {pid} is replica {id}, but no `paxos-demo replica`, and what a signal means to another program is not known \
-         here: do it in that program's own way"
+        "process {pid} is replica {id}, but it is not `paxos-demo replica` and may handle signals \
+         differently: use that program's own controls"
     )]
     Foreign {
         /// Its index.
@@ -92,8 +92,8 @@ pub enum StopError {
     },
     /// It would take along what nobody else knows.
     #[error(
-        "stopping replica {id} now would lose data, since {obstacle}. Try again when `paxos-demo client status --wait safe` \
-         has returned; --force stops it all the same"
+        "stopping replica {id} now would lose data, because {obstacle}. Retry after `paxos-demo client status \
+         --wait safe` returns, or stop it anyway with --force"
     )]
     Needed {
         /// Its index.
@@ -103,8 +103,8 @@ pub enum StopError {
     },
     /// It was asked to, and goes on.
     #[error(
-        "replica {id} (process {pid}) still runs {} s after it was asked to stop. What it writes says why; --force ends it \
-         at once", PATIENCE.as_secs()
+        "replica {id} (process {pid}) is still running {} s after the stop request. See its log for the \
+         reason; --force stops it immediately", PATIENCE.as_secs()
     )]
     Stays {
         /// Its index.
@@ -126,7 +126,7 @@ pub(super) fn stop(args: &StopArgs) -> Result<(), CommandError> {
     let address = config.replicas[id];
     let mut client = Client::open(Group::with_key_of(&config)?).map_err(system("open a socket"))?;
     let mut lookout = Lookout::default();
-    let (mut statuses, _) = lookout.look(&mut client, Some(id)).map_err(system("ask for status"))?;
+    let (mut statuses, _) = lookout.look(&mut client, Some(id)).map_err(system("query the status"))?;
     let said = statuses[id].as_ref().ok_or(StopError::Silent { id, address })?;
     let process = Proven::find(&config, id, &said.node)?;
 
@@ -136,28 +136,28 @@ pub(super) fn stop(args: &StopArgs) -> Result<(), CommandError> {
     let mut obstacle = None;
     if is_spared || seems_safe && !args.force {
         (statuses, obstacle) =
-            lookout.wait(&mut client, Some(id), LOOKS).map_err(system("ask for status"))?;
+            lookout.wait(&mut client, Some(id), LOOKS).map_err(system("query the status"))?;
     }
     if is_spared && let Some(obstacle) = obstacle {
         return Err(StopError::Needed { id, obstacle }.into());
     }
     let voters = voters(&statuses, config.voters());
     if voters.contains(&id) && !can_go_on(&statuses, &voters, lookout.stalled(), id) {
-        let reason = obstacle.as_deref().unwrap_or("the others are too few");
-        println!("Nobody is served until replica {id} is back: {reason}.");
+        let reason = obstacle.as_deref().unwrap_or("the remaining voters are not a quorum");
+        println!("The group is unavailable until replica {id} is back: {reason}.");
         if config.durability == Durability::Memory && args.force {
             println!(
-                "It comes back without its memory: unless enough others have everything, the data ends here."
+                "It will restart without its state: the data is lost unless enough other replicas are up to date."
             );
         }
     }
     process
         .signal(if args.force { Signal::INT } else { Signal::TERM })
         .map_err(system("signal the replica"))?;
-    let has_ended = |patience| process.has_ended(patience).map_err(system("wait for the replica's end"));
+    let has_ended = |patience| process.has_ended(patience).map_err(system("wait for the replica to exit"));
     if is_spared && !has_ended(LOOKS)? {
         // Another one may have left since.
-        let (_, obstacle) = lookout.wait(&mut client, Some(id), LOOKS).map_err(system("ask for status"))?;
+        let (_, obstacle) = lookout.wait(&mut client, Some(id), LOOKS).map_err(system("query the status"))?;
         if let Some(obstacle) = obstacle {
             // See `leave::TAKEN_BACK`.
             process.signal(Signal::URG).map_err(system("signal the replica"))?;

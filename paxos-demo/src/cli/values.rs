@@ -19,7 +19,7 @@ pub(super) fn replica_count(text: &str) -> Result<usize, String> {
 pub(super) fn surviving_count(text: &str) -> Result<usize, String> {
     match replica_count(text)? {
         count @ 3.. => Ok(count),
-        count => Err(format!("{count} replicas: fewer than 3 do not outlive one")),
+        count => Err(format!("{count} replicas: at least 3 are needed to tolerate a failure")),
     }
 }
 

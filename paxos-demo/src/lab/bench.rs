@@ -46,7 +46,7 @@ pub enum BenchError {
     #[error(transparent)]
     Load(#[from] LoadError),
     /// Another backend than the one asked for runs.
-    #[error("the {asked} backend was asked for, and replica {id} runs {got}: {reason}")]
+    #[error("the {asked} backend was requested, but replica {id} runs {got}: {reason}")]
     WrongBackend {
         /// Asked for.
         asked: BackendChoice,
@@ -82,13 +82,13 @@ pub enum BenchError {
         reason: String,
     },
     /// The reports are not of one series of runs.
-    #[error("these reports cannot be drawn together: {reason}; draw each series of runs by itself")]
+    #[error("these reports cannot be plotted together: {reason}; plot each series separately")]
     Apart {
         /// What differs.
         reason: String,
     },
     /// A picture cannot be drawn.
-    #[error("cannot draw {}: {reason}", path.display())]
+    #[error("cannot plot {}: {reason}", path.display())]
     Draw {
         /// The file.
         path: PathBuf,
@@ -140,7 +140,7 @@ pub fn run(args: &BenchArgs, stop: &Stop) -> Result<u8, BenchError> {
 pub(crate) fn interrupted(error: BenchError) -> Result<u8, BenchError> {
     match error {
         BenchError::Cluster(ClusterError::Interrupted) => {
-            eprintln!("interrupted; everything that was made is removed");
+            eprintln!("interrupted; all temporary resources were removed");
             Ok(EXIT_FAILED)
         }
         other => Err(other),
@@ -165,7 +165,7 @@ pub fn draw(args: &PlotArgs) -> Result<u8, BenchError> {
 pub(crate) fn show(pictures: &[PathBuf]) {
     if pictures.is_empty() {
         eprintln!(
-            "nothing was varied in these runs that pictures show: replicas, clients, rate, payload, slots, offloads, keys of members, durability"
+            "these runs vary no parameter that can be plotted: replicas, clients, rate, payload, slots, offloads, authentication, durability"
         );
     }
     pictures.iter().for_each(|path| println!("{}", path.display()));
@@ -177,7 +177,7 @@ fn wrong_use(args: &BenchArgs) -> Option<String> {
         return Some("--backends auto: name the backends to compare".to_owned());
     }
     if args.at_least.is_some() && args.each_offload {
-        return Some("--at-least judges ebpf as a whole: leave --each-offload out".to_owned());
+        return Some("--at-least applies to ebpf as a whole: omit --each-offload".to_owned());
     }
     let any: SocketAddr = (Ipv4Addr::LOCALHOST, 1).into();
     let max = workload::payload_bytes_max(&Group::new(&ClusterConfig::new(1, vec![any])));

@@ -130,7 +130,7 @@ impl Cluster {
         if let (Some(_), Dir::Temporary(dir)) = (&spec.user, &dir) {
             // Made for its owner's eyes only; the replicas must get to their own directories in it.
             std::fs::set_permissions(dir.path(), std::fs::Permissions::from_mode(0o711))
-                .map_err(ClusterError::system(format!("open up {}", dir.path().display())))?;
+                .map_err(ClusterError::system(format!("set the permissions of {}", dir.path().display())))?;
         }
         let fabric = match &place {
             Place::Fabric(fabric) => Some(&**fabric),
@@ -171,7 +171,7 @@ impl Cluster {
             // Whose it is, it stays; a replica that may not use it says so.
             (Err(error), _) if error.kind() == std::io::ErrorKind::AlreadyExists => {}
             (Err(error), _) => {
-                return Err(ClusterError::system(format!("make {}", data_dir.display()))(error));
+                return Err(ClusterError::system(format!("create {}", data_dir.display()))(error));
             }
         }
         let mut command = Command::new(&self.programs[id]);
@@ -218,7 +218,7 @@ impl Cluster {
             self.check_alive()?;
             let statuses = client
                 .statuses(Duration::from_millis(200))
-                .map_err(ClusterError::system("ask for status"))?;
+                .map_err(ClusterError::system("query the status"))?;
             let not_ready = statuses.iter().position(|status| !status.as_ref().is_some_and(serves));
             let Some(silent) = not_ready else { return Ok(()) };
             if start.elapsed() > timeout {
@@ -239,7 +239,7 @@ impl Cluster {
     pub fn check_alive(&mut self) -> Result<(), ClusterError> {
         for (id, replica) in self.replicas.iter_mut().enumerate() {
             let Some(replica) = replica else { continue };
-            if let Some(status) = replica.exited().map_err(ClusterError::system("look after a child"))? {
+            if let Some(status) = replica.exited().map_err(ClusterError::system("poll a child process"))? {
                 return Err(ClusterError::Died { id, status, log: replica.log_tail() });
             }
         }
@@ -358,14 +358,16 @@ impl Cluster {
 
     /// What the replicas say of themselves, as far as they answer in time.
     pub fn statuses(&self, timeout: Duration) -> Result<Vec<Option<NodeStatus>>, ClusterError> {
-        self.client()?.statuses(timeout).map_err(ClusterError::system("ask for status"))
+        self.client()?.statuses(timeout).map_err(ClusterError::system("query the status"))
     }
 }
 
 impl Drop for Cluster {
     fn drop(&mut self) {
         if let Err(error) = self.revive_for_kernel_logs() {
-            eprintln!("warning: what a dead replica acknowledged last is not in its directory: {error}");
+            eprintln!(
+                "warning: the last ops acknowledged by a crashed replica were not saved to its directory: {error}"
+            );
         }
         process::end_all(self.replicas.iter_mut().flatten());
         if let (Dir::Temporary(dir), Durability::Process) = (&self.dir, self.spec.durability) {
@@ -393,7 +395,7 @@ fn serves(status: &NodeStatus) -> bool {
 fn describe(statuses: &[Option<NodeStatus>]) -> String {
     let words = statuses.iter().enumerate().map(|(id, status)| match status {
         Some(status) => format!("replica {id} is {:?} in view {}", status.replica.role, status.replica.view),
-        None => format!("replica {id} does not answer"),
+        None => format!("replica {id} does not respond"),
     });
     words.collect::<Vec<_>>().join(", ")
 }

@@ -61,7 +61,7 @@ fn show(args: &DemoArgs, stop: &Stop) -> Result<u8, BenchError> {
     let report = bench::report(&measured);
     println!("{}", table::side_by_side(&report));
     println!(
-        "CPU is the whole machine's busy time over the requests: clients, softirq and the virtual network included."
+        "CPU is the whole machine's busy time per request, including clients, softirq and the virtual network."
     );
     if let Some(path) = &args.json {
         bench::write_json(&report, path)?;
@@ -72,10 +72,10 @@ fn show(args: &DemoArgs, stop: &Stop) -> Result<u8, BenchError> {
 /// Which backends to show; says first what runs where, and why not eBPF where that cannot be.
 fn backends(args: &DemoArgs, stop: &Stop) -> Result<Vec<BackendChoice>, BenchError> {
     let mut spec = Spec::new(args.replicas)
-        .map_err(|source| BenchError::System { action: "find this program", source })?;
+        .map_err(|source| BenchError::System { action: "locate this executable", source })?;
     spec.backend = args.backend;
     spec.authenticated = args.authenticated;
-    println!("Starting {} replicas to see what runs here ...", args.replicas);
+    println!("Starting {} replicas to detect the available backend ...", args.replicas);
     let cluster = Cluster::start(spec, stop)?;
     let statuses = cluster.statuses(Duration::from_secs(2))?;
     let node = statuses.iter().flatten().map(|status| &status.node).next();
@@ -83,12 +83,12 @@ fn backends(args: &DemoArgs, stop: &Stop) -> Result<Vec<BackendChoice>, BenchErr
     if ebpf {
         let hook = node.map_or("", |node| node.hook.as_str());
         println!(
-            "Each in a network namespace of its own, over eBPF: broadcast at TC egress, fast acknowledgement and quorum at {hook} ingress."
+            "Each replica runs in its own network namespace, over eBPF: broadcast at TC egress, fast acknowledgement and quorum at {hook} ingress."
         );
     } else if let Some(reason) = cluster.loopback_reason() {
         println!("On the loopback address and over kernel UDP, because: {reason}");
     } else if args.backend == BackendChoice::Auto {
-        let reason = node.and_then(|node| node.fallback.as_deref()).unwrap_or("no replica says why");
+        let reason = node.and_then(|node| node.fallback.as_deref()).unwrap_or("no reason reported");
         println!("Over kernel UDP, because: {reason}");
     }
     Ok(match args.backend {

@@ -91,7 +91,7 @@ impl Waits {
 /// Runs it and returns the exit code.
 pub fn run(args: &FailoverArgs, stop: &Stop) -> Result<u8, BenchError> {
     let system = |action: &'static str| move |source| ClusterError::System { action: action.into(), source };
-    let mut spec = Spec::of(args.replicas, &args.group).map_err(system("find this program"))?;
+    let mut spec = Spec::of(args.replicas, &args.group).map_err(system("locate this executable"))?;
     spec.authenticated = args.authenticated;
     spec.timeouts.leader_timeout_ms = args.leader_timeout_ms;
 
@@ -122,7 +122,7 @@ pub fn run(args: &FailoverArgs, stop: &Stop) -> Result<u8, BenchError> {
             cluster.kill(id).map_err(system("kill the leader"))?;
         }
         let silent = || ClusterError::System {
-            action: format!("go on: nobody is served {PATIENCE:?} after kill {kill}"),
+            action: format!("continue: the group is still unavailable {PATIENCE:?} after kill {kill}"),
             source: std::io::ErrorKind::TimedOut.into(),
         };
         let (group, client) = if args.planned {
@@ -136,7 +136,7 @@ pub fn run(args: &FailoverArgs, stop: &Stop) -> Result<u8, BenchError> {
         group_us.saturating_record(group.as_micros() as u64);
         client_us.saturating_record(client.as_micros() as u64);
         eprintln!(
-            "[{kill}/{}] replica {id} led: {group:.0?} without it, {client:.0?} for a client",
+            "[{kill}/{}] leader was replica {id}: downtime {group:.0?} for the group, {client:.0?} for a client",
             args.kills
         );
         cluster.restart(id)?;
@@ -194,10 +194,10 @@ fn leader(cluster: &Cluster, stop: &Stop) -> Result<NodeStatus, ClusterError> {
 fn table(report: &FailoverReport) -> String {
     let mut table = Table::new();
     table.load_style(UTF8_FULL_CONDENSED);
-    table.set_header(["ms not served", "p50", "p90", "p99", "max", "p99 / timeout"]);
-    let undisturbed = report.undisturbed_ms.map(|waits| ("before it, undisturbed", waits));
+    table.set_header(["downtime, ms", "p50", "p90", "p99", "max", "p99 / timeout"]);
+    let undisturbed = report.undisturbed_ms.map(|waits| ("baseline, before failover", waits));
     let measured =
-        [("the group, to whoever asks", report.group_ms), ("a client with retries", report.client_ms)];
+        [("the group (any replica)", report.group_ms), ("a client with retries", report.client_ms)];
     for (name, waits) in measured.into_iter().chain(undisturbed) {
         let times = [waits.p50, waits.p90, waits.p99, waits.max].map(|ms| format!("{ms:.1}"));
         let row = std::iter::once(name.to_owned()).chain(times);
@@ -206,13 +206,13 @@ fn table(report: &FailoverReport) -> String {
     let load = match report.rate_rps {
         0 => String::new(),
         rate => format!(
-            " Meanwhile others asked {} requests, {rate} a second: {} answers were wrong or missing.",
+            " Background load of {} requests at {rate} per second: {} responses were wrong or missing.",
             report.requests, report.errors
         ),
     };
     format!(
-        "{table}\n{} {} of the leader, {} replicas, {}, leader_timeout_ms = {}. Aimed at: p99 of the group at most \
-         three timeouts.{load}",
+        "{table}\n{} {} of the leader, {} replicas, {}, leader_timeout_ms = {}. Target: the group's p99 is at \
+         most three timeouts.{load}",
         report.kills,
         if report.planned { "planned stops" } else { "kills" },
         report.replicas,

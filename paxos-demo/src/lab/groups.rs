@@ -36,7 +36,7 @@ pub fn run(args: &GroupsArgs, stop: &Stop) -> Result<u8, BenchError> {
         };
         places.push((measured.hook, measured.fabric));
         progress.end(&format!(
-            "{} requests/s, p50 {} us, p99 {} us, {} us CPU a request",
+            "{} requests/s, p50 {} us, p99 {} us, {} us CPU per request",
             grouped(measured.run.throughput_rps),
             short(measured.run.latency_us.p50),
             short(measured.run.latency_us.p99),

@@ -51,13 +51,13 @@ pub enum LoadRunError {
     Reach(#[from] ReachError),
     /// Nobody is there.
     #[error(
-        "no replica of {} answers. Does the group run, with this very file, and do its addresses lead there from here?", .0.display()
+        "no replica of {} responds. Check that the group is running with this file and that its addresses are reachable from here", .0.display()
     )]
     Silent(PathBuf),
     /// Nobody serves.
     #[error(
-        "no replica leads the group of {config}. `paxos-demo client --config {config} status` shows who is there, and with --wait safe \
-         waits until all are", config = .0.display()
+        "the group of {config} has no leader. `paxos-demo client --config {config} status` shows which \
+         replicas are reachable; add --wait safe to wait for them", config = .0.display()
     )]
     NoLeader(PathBuf),
     /// The generator failed.
@@ -78,7 +78,7 @@ pub fn run(args: &LoadArgs, stop: &Stop) -> Result<u8, LoadRunError> {
     let ahead = args.start_at.map(|at| Duration::from_secs(at).checked_sub(since_1970()).unwrap_or_default());
     if ahead.is_some_and(|ahead| ahead.is_zero() || ahead > AHEAD_MAX) {
         eprintln!(
-            "error: --start-at takes a time within the next hour, in seconds since 1970: it is {} now",
+            "error: --start-at takes a Unix time within the next hour, in seconds: it is {} now",
             since_1970().as_secs()
         );
         return Ok(EXIT_USAGE);
@@ -91,7 +91,7 @@ pub fn run(args: &LoadArgs, stop: &Stop) -> Result<u8, LoadRunError> {
         .flat_map(|window| &window.problems)
         .for_each(|problem| eprintln!("wrong: {problem}"));
     if stop.requested() {
-        eprintln!("interrupted; nothing is written");
+        eprintln!("interrupted; no report was written");
         return Ok(EXIT_FAILED);
     }
     println!("{}", show(&report));
@@ -127,7 +127,7 @@ fn drive(args: &LoadArgs, start: Option<Instant>, stop: &Stop) -> Result<LoadRep
     let config = ClusterConfig::load(&args.config)?;
     reach::enter(args.netns.as_deref(), &args.config, &config)?;
     let mut client = Client::open(Group::with_key_of(&config)?).map_err(system("open a socket"))?;
-    let statuses = client.statuses(ANSWER_TIMEOUT).map_err(system("ask the replicas"))?;
+    let statuses = client.statuses(ANSWER_TIMEOUT).map_err(system("query the replicas"))?;
     if statuses.iter().all(Option::is_none) {
         return Err(LoadRunError::Silent(args.config.clone()));
     }
@@ -239,7 +239,7 @@ fn measure(
     let mut outcome = outcome?;
     if let Err(error) = removed {
         outcome.errors += 1;
-        outcome.error_samples.push(format!("keys that begin with {PREFIX} may be left: {error}"));
+        outcome.error_samples.push(format!("keys with the prefix {PREFIX} may remain: {error}"));
     }
     let window = Window {
         generators: Vec::new(),
@@ -270,8 +270,8 @@ fn show(LoadReport { report, windows }: &LoadReport) -> String {
         "p50 us",
         "p99 us",
         "p99.9 us",
-        "longest us",
-        "sent again",
+        "max us",
+        "retries",
         "errors",
         "generator CPU",
     ];
@@ -292,7 +292,7 @@ fn show(LoadReport { report, windows }: &LoadReport) -> String {
     let rows = table(header, 0, report.runs.iter().zip(windows).map(row).collect());
     let Some((run, window)) = report.runs.iter().zip(windows).next() else { return rows.to_string() };
     let Setting { replicas, batch, durability, authentication, .. } = run.setting;
-    let (backend, keys) = (&run.backend, if authentication { ", keys" } else { "" });
+    let (backend, keys) = (&run.backend, if authentication { ", authenticated" } else { "" });
     let generators = match window.generators.len() {
         1 => String::new(),
         count => format!("; {count} generators, CPU of the busiest"),
@@ -305,7 +305,7 @@ fn show(LoadReport { report, windows }: &LoadReport) -> String {
 /// What was not as it should be.
 fn fault(report: &Report) -> Option<String> {
     if report.errors() > 0 {
-        return Some(format!("{} answers were wrong or missing (see above)", report.errors()));
+        return Some(format!("{} responses were wrong or missing (see above)", report.errors()));
     }
     report.runs.iter().find_map(|run| {
         let rate = run.setting.rate_rps.map(f64::from);
@@ -315,11 +315,11 @@ fn fault(report: &Report) -> Option<String> {
             return None;
         }
         let Some(rate) = rate.filter(|_| run.requests > 0) else {
-            return Some(format!("nothing was answered in a whole window ({})", run.setting));
+            return Some(format!("no request completed in a measurement window ({})", run.setting));
         };
         Some(format!(
-            "of {} requests that arrived in a second {} were answered, so latencies are those of a queue that grows: ask for less with \
-             --rate, or let more be under way with --clients ({})",
+            "{} requests/s arrived but only {} completed, so latencies reflect a growing queue: lower --rate, \
+             or raise concurrency with --clients ({})",
             grouped(rate),
             grouped(run.throughput_rps),
             run.setting

@@ -22,13 +22,13 @@ const WITHOUT_VOTE: usize = 2;
 const PATIENCE: Duration = Duration::from_secs(30);
 
 fn failed(source: impl std::error::Error + Send + Sync + 'static) -> BenchError {
-    BenchError::System { action: "change who votes", source: io::Error::other(source) }
+    BenchError::System { action: "change the voters", source: io::Error::other(source) }
 }
 
 /// Runs it and returns the exit code.
 pub fn run(args: &RegroupArgs, stop: &Stop) -> Result<u8, BenchError> {
     let spec = Spec::of(MEMBERS, &args.group)
-        .map_err(|source| BenchError::System { action: "find this program", source })?;
+        .map_err(|source| BenchError::System { action: "locate this executable", source })?;
     let mut changing = Cluster::start(Spec { observers: WITHOUT_VOTE, ..spec.clone() }, stop)?;
     let mut steady = Cluster::start(spec, stop)?;
     let config = changing.config();
@@ -56,11 +56,12 @@ pub fn run(args: &RegroupArgs, stop: &Stop) -> Result<u8, BenchError> {
         let times = [calm.p50, changed.p50, calm.max, changed.max, calm.p99, changed.p99].map(short);
         times.into_iter().chain([format!("x{:.2}", ratio(pair))]).collect()
     };
-    let header = ["p50 of five, us", "changing", "max of five", "changing", "p99 of five", "changing", ""];
+    let header =
+        ["p50, 5 voters, us", "changing", "max, 5 voters", "changing", "p99, 5 voters", "changing", ""];
     println!("{}", table(header, 7, pairs.iter().map(row).collect()));
     let median = median(&pairs.iter().map(ratio).collect::<Vec<_>>()).unwrap_or_default();
     println!(
-        "Four changes in each {} s, at {rate} requests a second: p99 x{median:.2} in the median, {errors} errors.",
+        "Four membership changes per {} s, at {rate} requests/s: median p99 ratio x{median:.2}, {errors} errors.",
         args.seconds
     );
     Ok(if errors == 0 { EXIT_DONE } else { EXIT_FAILED })

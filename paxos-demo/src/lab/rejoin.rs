@@ -73,7 +73,7 @@ pub struct Rejoin {
 /// Runs it and returns the exit code.
 pub fn run(args: &RejoinArgs, stop: &Stop) -> Result<u8, BenchError> {
     let system = |action: &'static str| move |source| ClusterError::System { action: action.into(), source };
-    let spec = Spec::of(args.replicas, &args.group).map_err(system("find this program"))?;
+    let spec = Spec::of(args.replicas, &args.group).map_err(system("locate this executable"))?;
     let mut cluster = Cluster::start(spec, stop)?;
     let mut progress = Progress::new(1 + 2 * usize::from(args.repeat));
     fill(&cluster, args.state_mb, stop)?;
@@ -216,12 +216,12 @@ fn text(report: &RejoinReport) -> String {
     };
     let header = [
         "p50 before, us",
-        "meanwhile",
+        "during",
         "p99 before",
-        "meanwhile",
+        "during",
         "",
-        "of the median second",
-        "meanwhile",
+        "median 1 s p99",
+        "during",
         "max",
         "seconds",
         "leader, MB",
@@ -229,7 +229,7 @@ fn text(report: &RejoinReport) -> String {
     ];
     let rows = report.rejoins.iter().map(row).collect();
     format!(
-        "{}\nA replica of {} fetched a state of {} MB while {} clients asked {} requests a second ({}): p99 x{:.2} in the median.",
+        "{}\nOne of {} replicas fetched a state of {} MB while {} clients sent {} requests/s ({}): median p99 ratio x{:.2}.",
         table(header, 11, rows),
         report.replicas,
         report.state_mb,

@@ -67,7 +67,7 @@ impl std::str::FromStr for Batch {
         match text {
             "1" | "one" => Ok(Self(Batching::One)),
             "auto" => Ok(Self(Batching::Auto)),
-            _ => Err(format!("'{text}' is no way of batching: use 1 or auto")),
+            _ => Err(format!("'{text}' is not a batching mode: use 1 or auto")),
         }
     }
 }
@@ -185,13 +185,13 @@ impl std::fmt::Display for Setting {
             write!(f, ", no leases")?;
         }
         if self.no_kernel_reads {
-            write!(f, ", no reads by the kernel")?;
+            write!(f, ", no kernel reads")?;
         }
         if self.two_threads {
             write!(f, ", two threads")?;
         }
         if self.apart {
-            write!(f, ", sent apart")?;
+            write!(f, ", no client GSO")?;
         }
         Ok(())
     }
@@ -282,10 +282,10 @@ impl Report {
     /// What [`Report::to_json`] wrote, or what is wrong with it.
     pub fn from_json(text: &str) -> Result<Self, String> {
         let report: Self =
-            serde_json::from_str(text).map_err(|e| format!("no report of `bench --json`: {e}"))?;
+            serde_json::from_str(text).map_err(|e| format!("not a `bench --json` report: {e}"))?;
         match report.schema {
             SCHEMA => Ok(report),
-            other => Err(format!("a report of schema {other}; this program knows {SCHEMA}")),
+            other => Err(format!("the report has schema {other}; this program supports {SCHEMA}")),
         }
     }
 

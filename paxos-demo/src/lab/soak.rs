@@ -87,7 +87,8 @@ pub struct SoakReport {
 /// Runs it and returns the exit code.
 pub fn run(args: &SoakArgs, stop: &Stop) -> Result<u8, BenchError> {
     let mut progress = Progress::new(1);
-    let spec = spec(args).map_err(|source| BenchError::System { action: "find this program", source })?;
+    let spec =
+        spec(args).map_err(|source| BenchError::System { action: "locate this executable", source })?;
     progress.begin(&format!("soak: {} s over {}", args.seconds, spec.backend));
     let report = match soak(args, spec, stop, &mut progress) {
         Ok(report) => report,
@@ -108,8 +109,8 @@ pub fn run(args: &SoakArgs, stop: &Stop) -> Result<u8, BenchError> {
     if report.findings.is_empty() {
         let memory = if report.memory_judged { String::new() } else { format!(" ({})", memory_not_judged()) };
         println!(
-            "{} requests in {} s: every answer was right, nothing grew{memory}, every packet was counted, nothing is \
-             left.",
+            "{} requests in {} s: all responses correct, no resource growth{memory}, all packets accounted \
+             for, nothing left behind.",
             grouped(report.requests as f64),
             report.seconds
         );
@@ -120,7 +121,7 @@ pub fn run(args: &SoakArgs, stop: &Stop) -> Result<u8, BenchError> {
 }
 
 fn memory_not_judged() -> String {
-    format!("memory not judged, under {MEMORY_SECONDS_MIN:.0} s")
+    format!("memory not checked in runs under {MEMORY_SECONDS_MIN:.0} s")
 }
 
 /// What a replica held after the warm-up and in the end.
@@ -136,7 +137,7 @@ fn in_words(id: usize, held: &[Held]) -> String {
             )
         })
     };
-    format!("replica {id}: after the warm-up {}; in the end {}", of(after), of(held.last()))
+    format!("replica {id}: after the warm-up {}; at the end {}", of(after), of(held.last()))
 }
 
 /// The group that `args` ask for.
@@ -181,22 +182,24 @@ pub fn close(
         findings.extend(converge(&cluster, stop)?.err());
         Cut::take(&cluster, stop)
     });
-    let after = seen(after, "the books cannot be closed", &mut findings)?;
+    let after = seen(after, "cannot complete the packet accounting", &mut findings)?;
     let equations = after.map_or_else(Vec::new, |after| balance(before, &after));
     let wrong = equations.iter().filter(|equation| !equation.holds);
-    findings.extend(wrong.map(|equation| format!("the books do not balance: {equation}")));
+    findings.extend(wrong.map(|equation| format!("packet counters do not balance: {equation}")));
 
-    let ends = seen(holdings(&cluster), "what is held in the end cannot be seen", &mut findings)?;
+    let ends = seen(holdings(&cluster), "cannot sample the final resource usage", &mut findings)?;
     let ends = ends.unwrap_or_default();
     for (id, (series, end)) in series.iter().zip(&ends).enumerate() {
         findings.extend(judge(id, series, end));
     }
     let held = ends.iter().chain(series.iter().flatten().map(|(_, held)| held));
-    let traces = seen(Traces::of(&cluster, held), "what it has cannot be listed", &mut findings)?;
+    let traces = seen(Traces::of(&cluster, held), "cannot list the cluster's resources", &mut findings)?;
     drop(cluster);
     if let Some(traces) = traces {
-        let left = traces.left().map_err(|source| BenchError::System { action: "look for it", source });
-        let left = seen(left, "what is left cannot be seen", &mut findings)?;
+        let left = traces
+            .left()
+            .map_err(|source| BenchError::System { action: "scan for leftover resources", source });
+        let left = seen(left, "cannot check the cleanup", &mut findings)?;
         findings.extend(left.unwrap_or_default());
     }
 
@@ -320,7 +323,7 @@ fn holdings(cluster: &Cluster) -> Result<Vec<Holding>, BenchError> {
     (0..cluster.config().replicas.len())
         .map(read)
         .collect::<io::Result<_>>()
-        .map_err(|source| BenchError::System { action: "look at what a replica holds", source })
+        .map_err(|source| BenchError::System { action: "sample a replica's resource usage", source })
 }
 
 #[cfg(test)]

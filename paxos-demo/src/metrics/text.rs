@@ -74,7 +74,7 @@ impl Writer<'_> {
     }
 
     fn answers(&mut self, answers: &Tally) -> fmt::Result {
-        let help = "Requests of clients by what was asked and how it ended";
+        let help = "Client requests by kind and outcome";
         let mut metric = self.0.encode_descriptor("requests", help, None, MetricType::Counter)?;
         for (verb, outcome, count) in answers.each() {
             let kind = if verb == Verb::Read { "read" } else { "write" };
@@ -114,26 +114,34 @@ impl Collector for Page {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let (out, Vitals { status, stages, answers, lag_ops, silent }) = (&mut Writer(encoder), &self.0);
         let (replica, node) = (&status.replica, &status.node);
-        out.gauge("leads", "1 if this replica leads", (replica.role == RoleName::Leader).into())?;
-        out.gauge("ready", "1 if this replica leads, or hears its leader", self.0.is_ready().into())?;
-        out.gauge("view", "Its view: it rises with each change of leader", replica.view.0)?;
-        out.gauge("log_last_op", "Last op of its log", replica.last_op.0)?;
-        out.gauge("committed_op", "Last op that it knows to be committed", replica.commit.0)?;
-        out.gauge("applied_op", "Last op that its state holds", replica.applied.0)?;
-        out.gauge("log_bytes", "Payload in its log", replica.log_bytes)?;
-        out.gauge("state_bytes", "Memory that its state takes, about", replica.state_bytes)?;
+        out.gauge("leads", "1 if this replica is the leader", (replica.role == RoleName::Leader).into())?;
+        out.gauge(
+            "ready",
+            "1 if this replica is the leader or is in contact with it",
+            self.0.is_ready().into(),
+        )?;
+        out.gauge("view", "Current view number, which increases with each leader change", replica.view.0)?;
+        out.gauge("log_last_op", "Last op in the log", replica.last_op.0)?;
+        out.gauge("committed_op", "Last op known to be committed", replica.commit.0)?;
+        out.gauge("applied_op", "Last op applied to the state machine", replica.applied.0)?;
+        out.gauge("log_bytes", "Payload bytes in the log", replica.log_bytes)?;
+        out.gauge("state_bytes", "Estimated memory usage of the state", replica.state_bytes)?;
         if let Some(max) = replica.state_bytes_max {
-            out.gauge("state_bytes_max", "Memory that the state may take", max)?;
+            out.gauge("state_bytes_max", "Memory limit of the state", max)?;
         }
-        out.gauge("keys", "Keys in its state", replica.keys)?;
-        out.gauge("client_sessions", "Client sessions that it remembers", replica.client_sessions)?;
-        out.gauge("diverged", "1 if its state is not what it should be", replica.diverged.is_some().into())?;
+        out.gauge("keys", "Number of keys in the state", replica.keys)?;
+        out.gauge("client_sessions", "Number of sessions in the client table", replica.client_sessions)?;
+        out.gauge("diverged", "1 if this replica's state has diverged", replica.diverged.is_some().into())?;
         let is_fast = node.has_programs() && node.bypassed.is_none();
-        out.gauge("fast_path", "1 if the kernel acknowledges and counts for it", is_fast.into())?;
+        out.gauge(
+            "fast_path",
+            "1 if acknowledgements and quorum counting are offloaded to the kernel",
+            is_fast.into(),
+        )?;
 
         if let Some(Transfer { bytes, of_bytes }) = replica.transfer {
-            out.gauge("transfer_bytes", "What has arrived of the state that it fetches", bytes)?;
-            out.gauge("transfer_of_bytes", "All of that state", of_bytes)?;
+            out.gauge("transfer_bytes", "Bytes received in the current state transfer", bytes)?;
+            out.gauge("transfer_of_bytes", "Total bytes of the current state transfer", of_bytes)?;
         }
 
         out.answers(answers)?;
@@ -143,7 +151,7 @@ impl Collector for Page {
             replica.counters;
         out.counters(
             "events",
-            "What happened to this replica",
+            "Replica events by type",
             "event",
             [
                 ("view_change", view_changes),
@@ -166,7 +174,7 @@ impl Collector for Page {
             ("committed", &stages.committed),
             ("applied", &stages.applied),
         ];
-        out.times("batch_seconds", "How long a leader's batches take on their way, by stage", stages)?;
+        out.times("batch_seconds", "Batch latency at the leader, by stage", stages)?;
 
         let of_members = |numbers: Vec<Option<u64>>| {
             let numbers = numbers.into_iter().enumerate();
@@ -178,7 +186,7 @@ impl Collector for Page {
         out.samples(
             MetricType::Gauge,
             "member_lag_ops",
-            "Ops that a follower lacks, as its leader knows",
+            "Replication lag of a follower in ops, as seen by the leader",
             "member",
             lag,
         )?;
@@ -186,7 +194,7 @@ impl Collector for Page {
         out.samples(
             MetricType::Gauge,
             "member_silent",
-            "1 if this replica misses an answer",
+            "1 if the member does not respond to this replica",
             "member",
             silent,
         )?;
@@ -196,7 +204,7 @@ impl Collector for Page {
         out.samples(
             MetricType::Gauge,
             "member_narrow",
-            "1 if long packets to this member get lost, and short ones do not",
+            "1 if only large packets to the member are lost (path MTU black hole)",
             "member",
             of_members(narrow.collect()),
         )?;
@@ -206,19 +214,13 @@ impl Collector for Page {
         out.samples(
             MetricType::Counter,
             "kernel_packets",
-            "What the programs did, by verdict",
+            "Packets handled by the kernel programs, by verdict",
             "verdict",
             kernel,
         )?;
         let process = node.endpoint.iter().map(named);
-        out.samples(
-            MetricType::Counter,
-            "endpoint",
-            "What the process counted of its packets",
-            "what",
-            process,
-        )?;
+        out.samples(MetricType::Counter, "endpoint", "User-space packet counters", "what", process)?;
         let calls = [(None, node.syscalls as f64)];
-        out.samples(MetricType::Counter, "system_calls", "To send, to receive and to wait", "", calls)
+        out.samples(MetricType::Counter, "system_calls", "System calls to send, receive and wait", "", calls)
     }
 }

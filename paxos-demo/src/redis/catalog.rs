@@ -206,8 +206,8 @@ pub fn is_local(name: &str) -> bool {
 fn unknown(name: &str) -> Refusal {
     match LEFT_OUT.iter().find(|(_, names)| names.split(' ').any(|one| one == name)) {
         Some((what, _)) => Refusal::Said(format!(
-            "ERR unknown command '{name}': {what} are not offered, this store has strings only. For more, put a state machine of your \
-             own on its log (docs/library.md)"
+            "ERR unknown command '{name}': {what} are not supported, this store has strings only. For other \
+             types, write your own state machine (docs/library.md)"
         )),
         None => Refusal::Unknown,
     }

@@ -64,7 +64,7 @@ impl Certificate {
                     loaded.of = now;
                     let path = self.certificate.display();
                     tracing::warn!(
-                        "the certificate {path} or its key has changed and cannot be used, the old one stays: {reason}"
+                        "cannot reload the certificate {path} or its key, keeping the previous one: {reason}"
                     );
                 }
             }
@@ -82,7 +82,7 @@ fn read(certificate: &Path, key: &Path) -> Result<Loaded, String> {
     let about = std::fs::metadata(key).map_err(|error| error.to_string())?;
     if about.mode() & OTHERS != 0 {
         return Err(
-            "the key is open to everybody: chmod 600 it, and if somebody may have read it, make another one"
+            "the key is accessible to all users: chmod 600 it, and replace it if it may have been read"
                 .into(),
         );
     }

@@ -51,7 +51,7 @@ impl From<CommandError> for Refusal {
 impl Refusal {
     /// Of a rehearsal that wants more than it `may`.
     pub(super) fn beyond(may: std::fmt::Arguments<'_>) -> Self {
-        Self::Said(format!("ERR scripts and transactions may {may} here, at most; nothing was applied"))
+        Self::Said(format!("ERR limit exceeded: scripts and transactions may {may}; nothing was applied"))
     }
 
     /// What is said, kind first.
@@ -100,7 +100,7 @@ impl Shape {
             (Self::Array, Outcome::Values(values)) => {
                 Reply::Array(values.iter().map(|value| value.map_or(Reply::Null, bulk)).collect())
             }
-            _ => Reply::Error("ERR the group's answer does not belong to this command".to_owned()),
+            _ => Reply::Error("ERR the group's response does not match this command".to_owned()),
         }
     }
 }

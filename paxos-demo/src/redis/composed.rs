@@ -118,7 +118,7 @@ pub fn copy(sandbox: &mut Sandbox, rest: Rest<'_>) -> Result<Reply, Refusal> {
 pub fn memory(sandbox: &mut Sandbox, rest: Rest<'_>) -> Result<Reply, Refusal> {
     let key = match rest {
         _ if !rest[0].eq_ignore_ascii_case(b"usage") => {
-            return Err(Refusal::Plain("ERR MEMORY has only USAGE here"));
+            return Err(Refusal::Plain("ERR MEMORY supports only USAGE"));
         }
         [_] => return Err(Refusal::Plain("ERR wrong number of arguments for 'memory|usage' command")),
         [_, key] => key,

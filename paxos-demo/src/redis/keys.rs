@@ -7,8 +7,7 @@ use super::wire::Reply;
 use crate::store::databases::database_of;
 use crate::store::{Command, Outcome, READ_RESULT_BYTES_MAX, SCAN_KEYS_MAX};
 
-const TOO_MANY: Refusal =
-    Refusal::Plain("ERR these are more keys than are returned at once; walk through them with SCAN");
+const TOO_MANY: Refusal = Refusal::Plain("ERR too many keys for one reply; iterate with SCAN");
 
 /// Answers KEYS, which has a pattern, or RANDOMKEY.
 pub async fn answer(pipeline: &mut Pipeline, database: u8, rest: &[&[u8]]) -> Result<Reply, Refusal> {
@@ -70,6 +69,6 @@ async fn step(
             Ok((next, values.map(|key| database_of(key).1.to_vec()).collect()))
         }
         Ok(Outcome::Failure(failure)) => Err(Refusal::Said(format!("ERR {failure}"))),
-        _ => Err(Refusal::Plain("ERR the group's answer does not belong to this command")),
+        _ => Err(Refusal::Plain("ERR the group's response does not match this command")),
     }
 }

@@ -18,7 +18,8 @@ use electrode_replica::node::process::NodeStatus;
 /// The version of Redis whose words are spoken; clients choose what they ask by it.
 pub(super) const REDIS_VERSION: &str = "7.0.0";
 /// The kind of error by which a Redis says that it is cut off from its master.
-const NOT_SERVING: &str = "MASTERDOWN this replica hears no leader of its group; ask another one, or wait";
+const NOT_SERVING: &str =
+    "MASTERDOWN this replica has no contact with a leader; try another replica, or retry later";
 const NO_PASSWORD: &str = "ERR AUTH <password> called without any password configured for the default user. Are you sure your \
                            configuration is correct?";
 const HELLO_FIRST: &str = "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> \
@@ -40,7 +41,7 @@ const CLIENT_HELP: [&str; 6] = [
 ];
 const CONFIG_HELP: [&str; 4] = [
     "CONFIG <subcommand> [<arg> ...]. Settings are changed in cluster.toml. Subcommands are:",
-    "GET <name> ... -- The settings that benchmarks ask for.",
+    "GET <name> ... -- Returns the settings that benchmark tools query.",
     "HELP -- This help.",
     "RESETSTAT -- Sets the counters of INFO to zero.",
 ];
@@ -234,7 +235,7 @@ impl Client {
             }
             ("get", []) => Err(Refusal::Plain("ERR wrong number of arguments for 'config|get' command")),
             ("set", _) => Err(Refusal::Plain(
-                "ERR CONFIG SET failed: this server is configured by its cluster.toml alone",
+                "ERR CONFIG SET failed: this server is configured only through cluster.toml",
             )),
             ("help", []) => Ok(Reply::Array(CONFIG_HELP.map(Reply::Simple).into())),
             ("resetstat", []) => {

@@ -63,7 +63,7 @@ pub fn check(source: &[u8]) -> Result<(), Refusal> {
 fn compile(lua: &Lua, source: &[u8]) -> mlua::Result<Function> {
     if source.len() > SOURCE_BYTES_MAX {
         return Err(mlua::Error::runtime(format!(
-            "a script has at most {SOURCE_BYTES_MAX} bytes here: give it its data as arguments"
+            "a script is limited to {SOURCE_BYTES_MAX} bytes: pass data as arguments"
         )));
     }
     // The parser does not keep the name from being collected.
@@ -105,7 +105,7 @@ pub fn run(script: &Script, sandbox: &mut Sandbox, budget: &Budget) -> Result<Re
 }
 
 fn too_large() -> Refusal {
-    Refusal::beyond(format_args!("take {MEMORY_BYTES} bytes of memory"))
+    Refusal::beyond(format_args!("use {MEMORY_BYTES} bytes of memory"))
 }
 
 fn execute(

@@ -36,7 +36,7 @@ pub enum PasswordError {
         source: io::Error,
     },
     /// Others may read or write it.
-    #[error("{} is open to others (mode {mode:04o}): chmod 600 it, and if somebody may have read it, write other passwords there", path.display())]
+    #[error("{} is accessible to other users (mode {mode:04o}): chmod 600 it, and change the passwords if it may have been read", path.display())]
     Exposed {
         /// The file.
         path: PathBuf,
@@ -116,7 +116,7 @@ fn read(path: &Path) -> Result<Zeroizing<String>, PasswordError> {
     let wrong = |reason: &str| PasswordError::NoPassword { path: path.to_owned(), reason: reason.to_owned() };
     // A pipe would have everybody wait.
     if !about.is_file() || about.len() > FILE_BYTES_MAX {
-        return Err(wrong("no regular file, or far too long: it has a password a line"));
+        return Err(wrong("not a regular file, or too large: expected one password per line"));
     }
     if about.mode() & OTHERS != 0 {
         return Err(PasswordError::Exposed { path: path.to_owned(), mode: about.mode() & 0o7777 });
@@ -126,18 +126,18 @@ fn read(path: &Path) -> Result<Zeroizing<String>, PasswordError> {
     let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_string(&mut text));
     match read {
         Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-            return Err(wrong("no text: save the file as UTF-8"));
+            return Err(wrong("invalid encoding: save the file as UTF-8"));
         }
         read => read.map_err(failed)?,
     };
     if text.contains('\0') {
-        return Err(wrong("no text: save the file as UTF-8"));
+        return Err(wrong("invalid encoding: save the file as UTF-8"));
     }
     if let Some(line) = text.lines().position(|line| line.trim() != line) {
-        return Err(wrong(&format!("line {} begins or ends with a space: nobody sees that", line + 1)));
+        return Err(wrong(&format!("line {} has leading or trailing whitespace", line + 1)));
     }
     if passwords(&text).next().is_none() {
-        return Err(wrong("there is no password in it: write one a line"));
+        return Err(wrong("the file contains no password: write one per line"));
     }
     Ok(text)
 }

@@ -144,7 +144,7 @@ pub async fn together(
         let Ok(Ok(place)) = timeout(PATIENCE, if has_script { &SCRIPTS } else { &OTHERS }.acquire()).await
         else {
             return Err(Refusal::Plain(
-                "BUSY all scripts that may run at a time take long; nothing was applied",
+                "BUSY all script workers are running slow scripts; nothing was applied",
             ));
         };
         let mut watched = by_client.clone();
@@ -163,7 +163,7 @@ pub async fn together(
                 searches += 1;
                 if searches == SEARCHES {
                     return Err(Refusal::Plain(
-                        "ERR a script names its keys (KEYS), or at least nearly all of them; nothing was applied",
+                        "ERR the script accesses too many keys that are not declared in KEYS; nothing was applied",
                     ));
                 }
                 needs.keys.extend(more.keys);
@@ -184,7 +184,9 @@ pub async fn together(
             }
         }
     }
-    Err(Refusal::Plain("TRYAGAIN others change these keys all the time; nothing was applied"))
+    Err(Refusal::Plain(
+        "TRYAGAIN too many conflicts with concurrent writes to these keys; nothing was applied",
+    ))
 }
 
 /// A sandbox with what is needed, and whether all of that was read at one moment. The first op gives the `seed`: keys that are chosen
@@ -219,7 +221,7 @@ async fn furnish(
 fn not_applied(refusal: Refusal) -> Refusal {
     match refusal {
         Refusal::Said(text) if text.starts_with("UNKNOWN ") => {
-            Refusal::Plain("TRYAGAIN the group does not answer; nothing was applied")
+            Refusal::Plain("TRYAGAIN the group does not respond; nothing was applied")
         }
         other => other,
     }
@@ -241,7 +243,7 @@ fn rehearse(steps: &[Step], mut sandbox: Sandbox, _place: SemaphorePermit<'_>) -
         sandbox.check_size()?;
         bytes += reply.bytes();
         if bytes > REPLIES_BYTES {
-            return Err(Refusal::beyond(format_args!("answer {REPLIES_BYTES} bytes")));
+            return Err(Refusal::beyond(format_args!("return {REPLIES_BYTES} bytes")));
         }
         Ok(reply)
     });

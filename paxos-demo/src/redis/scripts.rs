@@ -72,6 +72,6 @@ fn about(scripts: &Scripts, word: &[u8], rest: Rest<'_>) -> Result<Reply, Refusa
             scripts.forget();
             Ok(Reply::OK)
         }
-        _ => Err(Refusal::Plain("ERR SCRIPT has LOAD, EXISTS and FLUSH here")),
+        _ => Err(Refusal::Plain("ERR SCRIPT supports only LOAD, EXISTS and FLUSH")),
     }
 }

@@ -22,8 +22,8 @@ use crate::store::{
 /// Keys that a connection watches at most: few enough beside what a transaction may take.
 pub const WATCHED_MAX: usize = 4096;
 /// Whoever needs the keys to be as they were has to be told before anything is done.
-pub const TOO_NEW: &str = "ERR this needs every replica of the group to run a release that knows it, and to have been there since the \
-                            leader was started";
+pub const TOO_NEW: &str = "ERR this command requires that every replica runs a release that supports it and has been reachable since \
+ the leader started";
 /// What is said of a transaction that changed nothing.
 const ABORTED: &str = "EXECABORT Transaction discarded because of previous errors.";
 
@@ -74,7 +74,7 @@ impl Transaction {
             if self.bytes > self.bytes_max {
                 self.spoil();
                 return Err(Refusal::Said(format!(
-                    "ERR a transaction takes at most {} bytes here",
+                    "ERR a transaction is limited to {} bytes",
                     self.bytes_max
                 )));
             }

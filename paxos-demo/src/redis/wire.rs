@@ -70,12 +70,12 @@ pub enum ProtocolError {
     #[error("unbalanced quotes in request")]
     UnbalancedQuotes,
     /// Nobody returns this any more.
-    #[error("too big request: this server takes {REQUEST_BYTES_MAX} bytes")]
+    #[error("too big request: the limit is {REQUEST_BYTES_MAX} bytes")]
     TooBig,
     /// More than this server takes, of something that Redis would: after so many bytes its rest can be passed over.
     #[error(
-        "too long request, and nothing of it was done: an argument has at most {} bytes here, all of them together \
-         {REQUEST_BYTES_MAX}, and there are at most {ARGUMENTS_MAX}", .1.argument_bytes_max
+        "request too large, not executed: the limits are {} bytes per argument, {REQUEST_BYTES_MAX} bytes in \
+         total and {ARGUMENTS_MAX} arguments", .1.argument_bytes_max
     )]
     TooLong(usize, Excess),
     /// What else there is.
@@ -191,7 +191,7 @@ fn array<'a>(input: &'a [u8], progress: &mut Progress) -> Found<'a> {
             None => return Ok(None),
             Some(b"\r\n") => arguments.push(&input[next..next + length]),
             Some(_) => {
-                return Err(ProtocolError::Malformed("an argument is longer than announced".to_owned()));
+                return Err(ProtocolError::Malformed("an argument exceeds its declared length".to_owned()));
             }
         }
         *progress = Progress { at: end, left: progress.left - 1, argument_bytes_max };

@@ -25,7 +25,7 @@ pub(super) fn load(seed: u64, config: &EndpointConfig, now: u64) -> Result<(Obje
 
 #[cfg(not(feature = "ebpf"))]
 pub(super) fn load(_: u64, _: &EndpointConfig, _: u64) -> Result<(Object, Box<dyn FastPath>)> {
-    Err(electrode::simulation::kernel_programs().expect_err("this build has none"))
+    Err(electrode::simulation::kernel_programs().expect_err("this build has no eBPF support"))
 }
 
 /// C7 is the programs' to keep; anything else that fails leaves nothing to judge.

@@ -28,7 +28,7 @@ pub enum SimulateError {
     #[error(transparent)]
     Plant(#[from] UnknownPlant),
     /// The kernel's bug is in its model.
-    #[error("{0} is planted in the model of the kernel's side: bytecode is without it")]
+    #[error("{0} is planted in the model of the kernel programs, so it cannot run with bytecode")]
     Modelled(Plant),
     /// Kernel programs were asked for and cannot be had.
     #[error(transparent)]
@@ -71,7 +71,7 @@ pub fn simulate(args: &SimulateArgs) -> Result<u8, SimulateError> {
     let summary = run_seeds(first, args.seeds, &setting, args.threads);
     let seconds = begun.elapsed().as_secs_f64();
     println!(
-        "{} seeds from {first} on in {seconds:.1} s: {} ops committed, {} requests answered, {:.0} s of virtual time",
+        "{} seeds starting at {first} in {seconds:.1} s: {} ops committed, {} requests completed, {:.0} s of virtual time",
         summary.seeds,
         summary.ops,
         summary.answers,
@@ -79,8 +79,8 @@ pub fn simulate(args: &SimulateArgs) -> Result<u8, SimulateError> {
     );
     let Coverage { lives, views, installs, snapshots, played_back, elections } = summary.coverage;
     println!(
-        "{lives} lives, {views} views began, {installs} logs installed, {snapshots} of them from a snapshot, \
-         {played_back} frames of earlier lives played back, {elections} changes of who votes"
+        "{lives} incarnations, {views} views started, {installs} logs installed, {snapshots} of them from a \
+         snapshot, {played_back} frames of earlier incarnations replayed, {elections} membership changes"
     );
     match summary.violation {
         None if args.trace && args.seeds == 1 => {
@@ -89,7 +89,7 @@ pub fn simulate(args: &SimulateArgs) -> Result<u8, SimulateError> {
             Ok(EXIT_DONE)
         }
         None => {
-            println!("no rule was broken");
+            println!("no invariant was violated");
             Ok(EXIT_DONE)
         }
         Some(outcome) => {
@@ -114,7 +114,7 @@ fn report(outcome: &Outcome, args: &SimulateArgs, setting: &Setting) {
     }
     again.lines.iter().skip(skip).for_each(|line| println!("{line}"));
     if again.trace_hash != outcome.trace_hash {
-        println!("this run was not the same as before: the simulation itself is broken");
+        println!("the rerun differed: the simulator is not deterministic");
     }
     if let Some(violation) = &outcome.violation {
         println!("seed {}: {violation}", outcome.seed);
@@ -132,7 +132,7 @@ fn report(outcome: &Outcome, args: &SimulateArgs, setting: &Setting) {
             again.push_str(&format!(" {flag} {value}"));
         }
     }
-    println!("again: {again}");
+    println!("reproduce with: {again}");
 }
 
 /// What many seeds came to.
@@ -168,7 +168,7 @@ pub(super) fn run_seeds(first: u64, seeds: u64, setting: &Setting, threads: Opti
                     }
                     let outcome =
                         catch_unwind(AssertUnwindSafe(|| run_seed(seed, setting))).unwrap_or_else(|panic| {
-                            eprintln!("seed {seed}: the simulation itself fails: {}", panic_message(&*panic));
+                            eprintln!("seed {seed}: internal simulator error: {}", panic_message(&*panic));
                             stop_at.fetch_min(seed, Ordering::Relaxed);
                             resume_unwind(panic)
                         });

@@ -108,7 +108,7 @@ impl<M: Model + ?Sized> fmt::Debug for Operation<M> {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Failure {
     /// No order explains it.
-    #[error("not linearizable: {placed} of {of} answers can be explained, in no order more.\n{text}")]
+    #[error("not linearizable: the best order explains only {placed} of {of} responses.\n{text}")]
     NotLinearizable {
         /// Answers that the best order found explains.
         placed: usize,

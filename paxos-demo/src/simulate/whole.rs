@@ -20,13 +20,13 @@ const ALL_EVERY: u32 = 64;
 /// How the kernel programs of a run are carried out.
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum Programs {
-    /// A model of them, stopped between any two steps.
+    /// A model that can be preempted between any two steps.
     #[default]
     #[value(name = "model")]
     Stepped,
-    /// The model, each program run to its end at once.
+    /// The model, with each program run atomically.
     Whole,
-    /// The bytecode, which only runs like that; needs the rights to load it.
+    /// The real bytecode, run atomically; needs the privileges to load it.
     Bytecode,
     /// The same seed with `whole` and with `bytecode`: a difference is a violation.
     Compare,

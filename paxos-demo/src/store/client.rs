@@ -29,7 +29,7 @@ pub enum ClientError {
     #[error(transparent)]
     Command(#[from] CommandError),
     /// An answer of a kind that does not belong to the command.
-    #[error("the group answered {0}, which is no answer to this request")]
+    #[error("unexpected response to this request: {0}")]
     Unexpected(String),
     /// The socket failed.
     #[error("socket: {0}")]

@@ -41,10 +41,10 @@ pub enum Failure {
     #[error("command not allowed when used memory > 'maxmemory'.")]
     OutOfMemory = 5,
     /// There would be a result, and it is too long to be returned.
-    #[error("the result is longer than this group returns at once; ask for less at a time")]
+    #[error("the result exceeds this group's response size limit; request less at a time")]
     ResultTooLong = 6,
     /// Keys so long, and a pattern with so many stars, that nobody would wait for it.
-    #[error("this pattern takes too long with keys as long as these")]
+    #[error("this pattern is too expensive to match against keys of this length")]
     PatternTooHard = 7,
 }
 

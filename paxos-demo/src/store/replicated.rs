@@ -161,7 +161,7 @@ fn read_image(
             out.clear();
             // Memory is taken for what is there only.
             if image.take(bytes.get().into()).read_to_end(out)? < bytes.get() as usize {
-                return Err(unreadable("a pair is cut short"));
+                return Err(unreadable("a key-value pair is truncated"));
             }
         }
         if last.as_ref().is_some_and(|last| *last >= key) {

@@ -143,7 +143,7 @@ impl Watches {
             image.read_exact(&mut bytes).map(|()| u64::from_le_bytes(bytes))
         };
         let turn = number()?;
-        let cannot_be = || RestoreError::Unreadable("watched keys that cannot be".into());
+        let cannot_be = || RestoreError::Unreadable("invalid watched keys".into());
         if turn == 0 {
             return Err(cannot_be());
         }

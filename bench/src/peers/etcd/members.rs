@@ -27,7 +27,7 @@ impl Members {
         let logs = tempfile::Builder::new()
             .prefix("bench-etcd-")
             .tempdir()
-            .map_err(EtcdError::system("make a temporary directory"))?;
+            .map_err(EtcdError::system("create a temporary directory"))?;
         let url = |id: usize, port: u16| format!("http://{}:{port}", fabric.host(id).addr());
         let cluster: Vec<_> = (0..count).map(|id| format!("m{id}={}", url(id, PEER_PORT))).collect();
         let mut members = Self {
@@ -65,7 +65,7 @@ impl Members {
     /// An error if one has ended.
     pub fn check_alive(&mut self) -> Result<(), EtcdError> {
         for (id, process) in self.processes.iter_mut().enumerate() {
-            if let Some(status) = process.exited().map_err(EtcdError::system("look after a child"))? {
+            if let Some(status) = process.exited().map_err(EtcdError::system("poll a child process"))? {
                 return Err(EtcdError::Died { id, status, log: process.log_tail() });
             }
         }

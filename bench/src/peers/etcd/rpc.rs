@@ -32,7 +32,7 @@ pub enum RpcError {
     #[error("{0}")]
     Refused(#[from] Box<tonic::Status>),
     /// It does not know who leads, or others know otherwise.
-    #[error("no leader that all agree on")]
+    #[error("the members do not agree on a leader")]
     NoLeader,
     /// Not a command that is used here.
     #[error("the load generator makes no such command")]

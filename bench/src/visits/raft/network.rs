@@ -163,8 +163,7 @@ impl Peer {
         pick: impl FnOnce(Answer) -> Option<Result<T, E>>,
     ) -> Result<T, RPCError<u64, (), E>> {
         let answer = self.ask(question).await.and_then(|answer| {
-            pick(answer)
-                .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "an answer to something else"))
+            pick(answer).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "unexpected response type"))
         });
         let answer = answer.map_err(|error| Unreachable::new(&error))?;
         answer.map_err(|error| RemoteError::new(self.target, error).into())

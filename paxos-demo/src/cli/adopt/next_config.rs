@@ -32,7 +32,7 @@ pub(super) fn members(
         .filter(|id| !voters.contains(*id) && (electorate.is_none() || survivor == Some(id.index())));
     let member = |id: ReplicaId| {
         let address = address(old, places, id).ok_or_else(|| {
-            io::Error::other(format!("replica {id} votes, but the old configuration does not list it"))
+            io::Error::other(format!("replica {id} is a voter, but the old configuration does not list it"))
         })?;
         Ok(Member { old_index: id.index(), address, votes: voters.contains(id) })
     };

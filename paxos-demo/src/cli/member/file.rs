@@ -22,7 +22,7 @@ pub(super) fn save(path: &Path, config: &ClusterConfig, addresses: &[SocketAddr]
 }
 
 fn with_addresses(text: &str, config: &ClusterConfig, addresses: &[SocketAddr]) -> io::Result<String> {
-    let changed = || io::Error::other("somebody else has changed it");
+    let changed = || io::Error::other("it was modified concurrently");
     let mut file: DocumentMut = text.parse().map_err(io::Error::other)?;
     let replicas = file.remove("replicas").and_then(|list| list.into_array_of_tables().ok());
     let mut replicas = replicas.ok_or_else(changed)?;

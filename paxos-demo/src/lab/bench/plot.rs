@@ -32,20 +32,20 @@ const CLIENTS: Axis = Axis {
 const REPLICAS: Axis =
     Axis { label: "replicas", note: "", value: |s| Some(s.replicas as f64), forget: |s| s.replicas = 0 };
 const PAYLOAD: Axis = Axis {
-    label: "bytes of a value",
+    label: "value size, bytes",
     note: "",
     value: |s| Some(s.payload_bytes as f64),
     forget: |s| s.payload_bytes = 0,
 };
 const RATE: Axis = Axis {
-    label: "requests that arrive in a second",
-    note: "curves end where less than 98 % was answered",
+    label: "offered load, requests/s",
+    note: "curves end where less than 98% of requests completed",
     value: |s| s.rate_rps.map(f64::from),
     forget: |s| s.rate_rps = s.rate_rps.map(|_| 0),
 };
 const LOG_SLOTS: Axis = Axis {
-    label: "slots of a replica's log",
-    note: "quorum window: 4096, or as many as slots",
+    label: "log slots per replica",
+    note: "quorum window: min(4096, slots)",
     value: |s| Some(f64::from(s.log_slots)),
     forget: |s| s.log_slots = 0,
 };
@@ -101,7 +101,7 @@ fn difference(one: &Report, other: &Report) -> Option<String> {
         let length = |report: &Report| median(&report.runs.iter().map(|run| run.seconds).collect::<Vec<_>>());
         let (a, b) = (length(one)?, length(other)?);
         ((a - b).abs() > SAME_LENGTH * a.max(b))
-            .then(|| format!("the length of the runs differs ({a:.1} s, {b:.1} s)"))
+            .then(|| format!("the run duration differs ({a:.1} s, {b:.1} s)"))
     };
     differ("the kernel", a.kernel.clone(), b.kernel.clone())
         .or_else(|| differ("the number of CPUs", a.cpus.to_string(), b.cpus.to_string()))
@@ -131,7 +131,7 @@ fn pictures(reports: &[Report]) -> Vec<(String, Picture)> {
     type Line<'l> = (&'l str, &'l Axis, &'l str, &'l [(&'l str, Figure)], Scale);
     let lines: [Line<'_>; 5] = [
         ("throughput-replicas", &REPLICAS, "requests/s", &[("", THROUGHPUT)], Scale::Linear),
-        ("cpu-replicas", &REPLICAS, "CPU us a request, all of the machine", &[("", CPU)], Scale::Linear),
+        ("cpu-replicas", &REPLICAS, "machine CPU per request, us", &[("", CPU)], Scale::Linear),
         ("throughput-payload", &PAYLOAD, "requests/s", &[("", THROUGHPUT)], Scale::Linear),
         ("throughput-slots", &LOG_SLOTS, "requests/s", &[("", THROUGHPUT)], Scale::Linear),
         ("latency-rate", &RATE, "latency, us", &[(" p50", P50), (" p99", P99)], Scale::Logarithmic),
@@ -240,9 +240,9 @@ fn common(setting: &Setting, varied: &str) -> String {
     parts.extend(reads.map(|percent| format!("{percent} % reads")));
     parts.extend(setting.keys.map(|keys| keys.to_string()));
     parts.extend(no_leases.then(|| "no leases".to_owned()));
-    parts.extend(apart.then(|| "sent apart".to_owned()));
+    parts.extend(apart.then(|| "no client GSO".to_owned()));
     parts.extend(setting.generators.map(|count| format!("{count} generators")));
-    parts.extend(no_kernel_reads.then(|| "no reads by the kernel".to_owned()));
+    parts.extend(no_kernel_reads.then(|| "no kernel reads".to_owned()));
     parts.extend(setting.two_threads.then(|| "two threads".to_owned()));
     if varied != promises::VARIED {
         parts.push(format!("durability {durability}"));

@@ -64,7 +64,7 @@ pub struct Measured {
 /// Starts a group, loads it, checks it and removes it.
 pub fn measure(spec: &RunSpec, stop: &Stop, progress: &mut Progress) -> Result<Measured, BenchError> {
     let mut cluster_spec = Spec::new(spec.setting.replicas)
-        .map_err(|source| BenchError::System { action: "find this program", source })?;
+        .map_err(|source| BenchError::System { action: "locate this executable", source })?;
     cluster_spec.backend = spec.backend;
     cluster_spec.hook = spec.hook;
     cluster_spec.offloads = spec.offloads;
@@ -216,7 +216,7 @@ pub(crate) fn check_backend(asked: BackendChoice, statuses: &[NodeStatus]) -> Re
             asked,
             id: status.replica.id.index(),
             got: status.node.backend.clone(),
-            reason: status.node.fallback.clone().unwrap_or_else(|| "it does not say why".to_owned()),
+            reason: status.node.fallback.clone().unwrap_or_else(|| "no reason reported".to_owned()),
         }),
     }
 }
@@ -224,9 +224,9 @@ pub(crate) fn check_backend(asked: BackendChoice, statuses: &[NodeStatus]) -> Re
 /// What every replica says of itself; an error if one does not answer.
 pub(crate) fn statuses(cluster: &Cluster) -> Result<Vec<NodeStatus>, BenchError> {
     let silent = |id| {
-        let text = format!("replica {id} does not answer");
+        let text = format!("replica {id} does not respond");
         let source = io::Error::new(io::ErrorKind::TimedOut, text);
-        BenchError::System { action: "ask for status", source }
+        BenchError::System { action: "query the status", source }
     };
     let found = cluster.statuses(STATUS_TIMEOUT)?;
     found.into_iter().enumerate().map(|(id, status)| status.ok_or_else(|| silent(id))).collect()

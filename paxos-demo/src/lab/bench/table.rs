@@ -9,7 +9,7 @@ use electrode_replica::node::config::{Durability, LOG_SLOTS_DEFAULT, MTU_DEFAULT
 /// A run in a few words.
 pub fn one_line(run: &Run) -> String {
     let mut line = format!(
-        "{} requests/s, p50 {} us, p99 {} us, {} us CPU a request",
+        "{} requests/s, p50 {} us, p99 {} us, {} us CPU per request",
         grouped(run.throughput_rps),
         short(run.latency_us.p50),
         short(run.latency_us.p99),
@@ -47,15 +47,15 @@ const COLUMNS: [&str; 33] = [
     "in user space",
     "leader calls/req",
     "follower calls/req",
-    "x udp",
+    "vs udp",
     "quartiles",
     "p50 x",
-    "CPU x",
-    "x without keys",
-    "x in memory",
-    "x without leases",
-    "x without kernel reads",
-    "x one thread",
+    "CPU ratio",
+    "vs no auth",
+    "vs memory",
+    "vs no leases",
+    "vs no kernel reads",
+    "vs one thread",
 ];
 
 /// One row for each setting and backend: medians over the repeats, and ratios of pairs.
@@ -164,9 +164,9 @@ pub fn side_by_side(report: &Report) -> Table {
         ("requests/s", |r| r.throughput_rps, grouped),
         ("p50 latency, us", |r| r.latency_us.p50, short),
         ("p99 latency, us", |r| r.latency_us.p99, short),
-        ("CPU a request, us", |r| r.cpu_us_per_request, short),
-        ("syscalls a request, leader", |r| r.leader_syscalls_per_request, precise),
-        ("syscalls a request, follower", |r| r.follower_syscalls_per_request, precise),
+        ("CPU per request, us", |r| r.cpu_us_per_request, short),
+        ("syscalls per request, leader", |r| r.leader_syscalls_per_request, precise),
+        ("syscalls per request, follower", |r| r.follower_syscalls_per_request, precise),
     ];
     let mut settings: Vec<Setting> = Vec::new();
     for run in &report.runs {

@@ -15,7 +15,7 @@ pub fn verdict(report: &Report, measured: &[Measured]) -> u8 {
         }
         None => {
             println!(
-                "All {checked} answers were right, and in every run all replicas ended in the same state."
+                "All {checked} responses were correct, and in every run all replicas ended in the same state."
             );
             EXIT_DONE
         }
@@ -24,10 +24,10 @@ pub fn verdict(report: &Report, measured: &[Measured]) -> u8 {
 
 fn fault(report: &Report, checked: u64) -> Option<String> {
     if report.errors() > 0 {
-        return Some(format!("{} of {checked} answers were wrong or missing (see above)", report.errors()));
+        return Some(format!("{} of {checked} responses were wrong or missing (see above)", report.errors()));
     }
     let silent = report.runs.iter().find(|run| run.requests == 0)?;
-    Some(format!("{} answered nothing in a whole window ({})", silent.backend, silent.setting))
+    Some(format!("{} completed no request in a measurement window ({})", silent.backend, silent.setting))
 }
 
 /// Where ebpf with all that was asked for is less than `floor` times as fast as udp, or was not compared with it in every
@@ -40,8 +40,8 @@ pub fn below(report: &Report, floor: f64, repeats: usize) -> Option<String> {
         let pairs = compared.map_or(0, |s| s.pairs);
         if pairs != repeats {
             return Some(format!(
-                "--at-least {floor}: {pairs} of {repeats} pairs were compared ({setting}); it takes --backends udp,ebpf \
-                 and an answer in every run"
+                "--at-least {floor}: {pairs} of {repeats} pairs were compared ({setting}); it needs \
+                 --backends udp,ebpf and a response in every run"
             ));
         }
         let ratio = compared.map(|s| s.throughput_ratio).filter(|ratio| *ratio < floor)?;

@@ -23,7 +23,7 @@ impl Dir {
             Some(path) => Claim::new(path).map(Self::Given),
             None => {
                 let dir = tempfile::Builder::new().prefix("paxos-demo-").tempdir();
-                dir.map(Self::Temporary).map_err(ClusterError::system("make a temporary directory"))
+                dir.map(Self::Temporary).map_err(ClusterError::system("create a temporary directory"))
             }
         }
     }
@@ -48,7 +48,10 @@ impl Claim {
         let failed = |action: &str| ClusterError::system(format!("{action} {}", path.display()));
         if path.exists() && !path.is_dir() {
             let reason = "it is a file; give a directory, or one that is still to be made, with --data-dir";
-            return Err(failed("keep a group in")(io::Error::new(io::ErrorKind::NotADirectory, reason)));
+            return Err(failed("use the data directory")(io::Error::new(
+                io::ErrorKind::NotADirectory,
+                reason,
+            )));
         }
         std::fs::create_dir_all(path).map_err(failed("make"))?;
         let handle = File::open(path).map_err(failed("open"))?;

@@ -25,7 +25,7 @@ pub enum ClusterError {
     #[error(transparent)]
     Netns(#[from] FabricError),
     /// A port is taken.
-    #[error("port {port} on 127.0.0.1 is taken: {source}; give another with --resp-port")]
+    #[error("port {port} on 127.0.0.1 is in use: {source}; choose another with --resp-port")]
     PortTaken {
         /// The port.
         port: u16,
@@ -45,7 +45,7 @@ pub enum ClusterError {
     #[error("--hook xdp: {0}")]
     XdpPorts(String),
     /// A replica did not start or ended.
-    #[error("replica {id} ended with {status}; it said:\n{log}")]
+    #[error("replica {id} exited with {status}; its log:\n{log}")]
     Died {
         /// Its index.
         id: usize,
@@ -55,7 +55,7 @@ pub enum ClusterError {
         log: String,
     },
     /// The group does not serve.
-    #[error("the group does not serve after {waited_s} s: {state}. Replica {silent} said:\n{log}")]
+    #[error("the group is not ready after {waited_s} s: {state}. Log of replica {silent}:\n{log}")]
     NotReady {
         /// How long it was waited for.
         waited_s: u64,
@@ -68,7 +68,7 @@ pub enum ClusterError {
     },
     /// Another group lives there.
     #[error(
-        "{} belongs to a group that another `paxos-demo cluster` keeps up: end that one first, or give another --data-dir",
+        "{} is in use by another `paxos-demo cluster`: stop that one first, or choose another --data-dir",
         dir.display()
     )]
     InUse {
@@ -77,8 +77,8 @@ pub enum ClusterError {
     },
     /// No `cluster` answers for the directory.
     #[error(
-        "no `paxos-demo cluster` keeps a group up in {}: {source}. `paxos-demo cluster --data-dir DIR` starts one; replicas \
-         that were started in another way are restarted one by one, with `paxos-demo stop`", dir.display()
+        "no `paxos-demo cluster` is running in {}: {source}. Start one with `paxos-demo cluster --data-dir \
+         DIR`; restart independently started replicas one at a time with `paxos-demo stop`", dir.display()
     )]
     NoCluster {
         /// The directory.
@@ -87,13 +87,13 @@ pub enum ClusterError {
         source: io::Error,
     },
     /// A rolling restart came to its end before its time.
-    #[error("not all replicas were restarted: {0}. The group stays up; once that is mended, ask again")]
+    #[error("not all replicas were restarted: {0}. The group keeps running; fix the cause and retry")]
     NotRestarted(String),
     /// Nobody may leave.
-    #[error("the group cannot spare a replica, since {0}")]
+    #[error("it is not safe to stop a replica, because {0}")]
     Needed(String),
     /// A replica does not come back.
-    #[error("replica {id} ends again and again; it said:\n{log}\n")]
+    #[error("replica {id} exits repeatedly; its log:\n{log}\n")]
     KeepsEnding {
         /// Its index.
         id: usize,

@@ -35,7 +35,7 @@ impl KernelLogs {
             Err(error) if may_share || error.kind() == std::io::ErrorKind::PermissionDenied => {
                 Ok(Self::Shared)
             }
-            Err(error) => Err(ClusterError::system("make a BPF file system")(error)),
+            Err(error) => Err(ClusterError::system("mount a BPF file system")(error)),
         }
     }
 

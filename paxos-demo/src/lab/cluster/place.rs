@@ -33,7 +33,7 @@ pub(super) enum Place {
 /// Virtual hosts where this machine and this user can, else the loopback address if the backend allows it.
 pub(super) fn place(spec: &Spec) -> Result<Place, ClusterError> {
     if spec.loopback {
-        return Ok(Place::Loopback { reason: "it was asked for".to_owned() });
+        return Ok(Place::Loopback { reason: "it was requested".to_owned() });
     }
     if let Some(site) = &spec.site {
         return Ok(Place::Fabric(Arc::clone(&site.fabric)));

@@ -31,7 +31,10 @@ fn log_file(path: &Path) -> io::Result<File> {
     if found.is_file() && found.nlink() == 1 {
         Ok(file)
     } else {
-        Err(io::Error::new(io::ErrorKind::AlreadyExists, "it is no file, or has another name as well"))
+        Err(io::Error::new(
+            io::ErrorKind::AlreadyExists,
+            "it is not a regular file, or has multiple hard links",
+        ))
     }
 }
 
@@ -161,7 +164,7 @@ fn tail(path: &Path) -> io::Result<String> {
     file.take(TAIL_BYTES).read_to_end(&mut bytes)?;
     let text = String::from_utf8_lossy(&bytes);
     let text = text.trim();
-    Ok(if text.is_empty() { "(it wrote nothing)".to_owned() } else { text.to_owned() })
+    Ok(if text.is_empty() { "(empty log)".to_owned() } else { text.to_owned() })
 }
 
 #[cfg(test)]

@@ -71,7 +71,7 @@ impl Drop for Settings {
                 None => Ok(()),
             };
             if let Err(error) = restored {
-                eprintln!("warning: {} is not as it was before this start: {error}", path.display());
+                eprintln!("warning: cannot restore the previous contents of {}: {error}", path.display());
             }
         }
     }

@@ -32,7 +32,8 @@ enum Down {
 
 /// Starts a group and keeps it up; returns once it was asked to stop, with everything removed.
 pub fn run(args: ClusterArgs, stop: &Stop) -> Result<(), ClusterError> {
-    let mut spec = Spec::of(args.replicas, &args.group).map_err(ClusterError::system("find this program"))?;
+    let mut spec =
+        Spec::of(args.replicas, &args.group).map_err(ClusterError::system("locate this executable"))?;
     spec.batching = args.batch.0;
     spec.mtu = args.mtu;
     spec.follower_reads = args.follower_reads;
@@ -45,7 +46,7 @@ pub fn run(args: ClusterArgs, stop: &Stop) -> Result<(), ClusterError> {
         && let Some(earlier) = settings::earlier(dir)?
     {
         if earlier.timeouts != spec.timeouts {
-            println!("The timeouts are those of {}.", dir.join(settings::CONFIG).display());
+            println!("Using the timeouts from {}.", dir.join(settings::CONFIG).display());
         }
         spec.timeouts = earlier.timeouts;
     }
@@ -57,10 +58,7 @@ pub fn run(args: ClusterArgs, stop: &Stop) -> Result<(), ClusterError> {
     };
     if cluster.settings.replaced {
         let path = cluster.config_path();
-        println!(
-            "{} is written anew, as this command line has it, with the timeouts that it had.",
-            path.display()
-        );
+        println!("{} was rewritten to match this command line; its timeouts are unchanged.", path.display());
     }
     greet(&cluster)?;
     let restart_after = args.restart_after_ms.map(Duration::from_millis);
@@ -76,7 +74,7 @@ pub fn rolling_restart(dir: &Path) -> Result<(), ClusterError> {
     outcome
         .map_err(|source| ClusterError::NoCluster { dir: dir.to_owned(), source })?
         .map_err(ClusterError::NotRestarted)?;
-    println!("All replicas have been restarted and serve.");
+    println!("All replicas have been restarted and are ready.");
     Ok(())
 }
 
@@ -98,7 +96,7 @@ fn greet(cluster: &Cluster) -> Result<(), ClusterError> {
     if let Some(path) = cluster.key_file() {
         println!("Authenticated, with the keys of {}", path.display());
     }
-    println!("{} replicas serve. Talk to any of them:", cluster.spec.replicas);
+    println!("{} replicas are ready. Connect to any of them:", cluster.spec.replicas);
     for id in 0..cluster.spec.replicas {
         if let Some(address) = cluster.resp_address(id) {
             println!("  replica {id}: redis-cli -p {}", address.port());
@@ -111,8 +109,8 @@ fn greet(cluster: &Cluster) -> Result<(), ClusterError> {
         cluster.config_path().display()
     );
     match &cluster.spec.data_dir {
-        Some(dir) => println!("Ctrl-C ends it. {} stays.", dir.display()),
-        None => println!("Ctrl-C ends it and removes everything."),
+        Some(dir) => println!("Ctrl-C stops the cluster. {} is kept.", dir.display()),
+        None => println!("Ctrl-C stops the cluster and removes everything."),
     }
     Ok(())
 }
@@ -160,7 +158,7 @@ impl Supervisor {
             self.tend()?;
             self.answer(stop);
             if self.down.iter().all(|down| matches!(down, Some(Down::ForGood))) {
-                return Err(ClusterError::system("go on")(io::Error::other("all replicas have ended")));
+                return Err(ClusterError::system("continue")(io::Error::other("all replicas have exited")));
             }
         }
         println!("Stopping ...");
@@ -193,22 +191,22 @@ impl Supervisor {
             return Ok(());
         }
         let Some(process) = &mut self.cluster.replicas[id] else { return Ok(()) };
-        let look = ClusterError::system("look after a child");
+        let look = ClusterError::system("poll a child process");
         let Some(status) = ReplicaProcess::exited(process).map_err(look)? else { return Ok(()) };
         if self.leaving.take_if(|leaving| *leaving == id).is_some() {
             self.cluster.replicas[id] = None;
             self.down[id] = Some(Down::Until(Instant::now()));
             return self.write_ready_file();
         }
-        eprintln!("Replica {id} ended with {status}; it said:\n{}", process.log_tail());
+        eprintln!("Replica {id} exited with {status}; its log:\n{}", process.log_tail());
         self.cluster.replicas[id] = None;
         self.joining[id] = false;
         let down = self.after_death(id);
         self.down[id] = Some(down);
         if matches!(down, Down::ForGood) && self.requests.is_some() {
             println!(
-                "Replica {id} stays down. To bring it back: {} cluster --rolling-restart --data-dir {} (which restarts the others, \
-                 too, one after the other)",
+                "Replica {id} stays down. To restart it: {} cluster --rolling-restart --data-dir {} (this \
+                 also restarts the others, one at a time)",
                 self.cluster.spec.program.display(),
                 self.cluster.dir.path().display()
             );
@@ -236,7 +234,7 @@ impl Supervisor {
             if self.joining[id] && status.as_ref().is_some_and(serves) {
                 self.joining[id] = false;
                 self.deaths[id] = 0;
-                println!("Replica {id} serves again ({})", describe(&statuses));
+                println!("Replica {id} is ready again ({})", describe(&statuses));
                 self.write_ready_file()?;
             }
         }

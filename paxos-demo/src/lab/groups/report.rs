@@ -18,7 +18,7 @@ const COLUMNS: [&str; 10] = [
     "CPU us/req",
     "foreign/req",
     "view changes",
-    "x udp",
+    "vs udp",
 ];
 
 /// A whole report.

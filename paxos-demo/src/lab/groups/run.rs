@@ -88,7 +88,7 @@ pub fn start(spec: &Spec, of: &crate::lab::cluster::Spec, stop: &Stop) -> Result
 /// Starts the groups, loads them, checks them and removes them.
 pub fn measure(spec: &Spec, stop: &Stop, progress: &mut Progress) -> Result<Measured, BenchError> {
     let of = crate::lab::cluster::Spec::new(spec.replicas)
-        .map_err(|source| BenchError::System { action: "find this program", source })?;
+        .map_err(|source| BenchError::System { action: "locate this executable", source })?;
     let mut clusters = start(spec, &of, stop)?;
     let before = statuses(&clusters)?;
     before.iter().try_for_each(|of_group| check_backend(spec.backend, of_group))?;
@@ -144,14 +144,14 @@ impl Found<'_> {
             };
             outcome.error_samples.iter().for_each(|text| wrong(text, 0));
             if outcome.requests == 0 {
-                wrong("no answer in the window", 1);
+                wrong("no response in the measurement window", 1);
             }
             if let Err(text) = converged {
                 wrong(text, 1);
             }
             let heard = heard_of_others(after);
             if heard > 0 {
-                wrong(&format!("heard {heard} packets of another group"), heard);
+                wrong(&format!("received {heard} packets of another group"), heard);
             }
             errors += outcome.errors;
         }

@@ -61,7 +61,7 @@ impl LoadReport {
     pub fn from_json(text: &str) -> Result<Self, String> {
         let report = Report::from_json(text)?;
         let More { windows } =
-            serde_json::from_str(text).map_err(|e| format!("no report of `load --json`: {e}"))?;
+            serde_json::from_str(text).map_err(|e| format!("not a `load --json` report: {e}"))?;
         if report.runs.is_empty() || windows.len() != report.runs.len() {
             return Err("it has no histograms: only reports of `load --json` can be joined".to_owned());
         }
@@ -125,7 +125,7 @@ fn add(run: &mut Run, other: &Run) {
 fn together((run, window): (&Run, &Window), (other, more): (&Run, &Window)) -> Result<(), String> {
     if more.generators.iter().any(|name| window.generators.contains(name)) {
         return Err(
-            "its load is in another of these reports already: name that of each generator once".to_owned()
+            "its load is already included in another report: pass each generator's report once".to_owned()
         );
     }
     let alike = |run: &Run| {
@@ -143,8 +143,8 @@ fn together((run, window): (&Run, &Window), (other, more): (&Run, &Window)) -> R
     let longest = run.seconds.max(other.seconds);
     if common < TOGETHER * longest * 1000.0 {
         return Err(format!(
-            "it did not run at the same time as the others: {:.1} of {longest:.1} s are common. Start all generators with the same \
-             --start-at, on hosts whose clocks are right",
+            "it did not run at the same time as the others: {:.1} of {longest:.1} s overlap. Start all \
+             generators with the same --start-at, on hosts with synchronised clocks",
             common.max(0.0) / 1000.0
         ));
     }

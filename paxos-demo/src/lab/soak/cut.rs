@@ -84,7 +84,7 @@ impl Cut {
         let start = Instant::now();
         let mut never = String::new();
         while start.elapsed() <= PATIENCE {
-            match Self::look(cluster).map_err(system("read all counters at one moment"))? {
+            match Self::look(cluster).map_err(system("take a consistent snapshot of the counters"))? {
                 Ok(cut) => return Ok(cut),
                 Err(reason) => never = reason,
             }
@@ -92,7 +92,10 @@ impl Cut {
                 return Err(ClusterError::Interrupted.into());
             }
         }
-        Err(system("read all counters at one moment")(io::Error::new(io::ErrorKind::TimedOut, never)))
+        Err(system("take a consistent snapshot of the counters")(io::Error::new(
+            io::ErrorKind::TimedOut,
+            never,
+        )))
     }
 
     /// Looks twice; or why that was not a quiet moment.
@@ -107,7 +110,7 @@ impl Cut {
             Err(silent) => return Ok(Err(silent)),
         };
         let quiet = first.iter().zip(&second).all(|(before, after)| only_looked_at(before, after));
-        Ok(quiet.then_some(cut).ok_or_else(|| "the group is never quiet without load".to_owned()))
+        Ok(quiet.then_some(cut).ok_or_else(|| "the group does not become idle without load".to_owned()))
     }
 
     /// What was counted since, by member.
@@ -152,7 +155,7 @@ impl Cut {
 fn statuses(cluster: &Cluster) -> io::Result<Result<Vec<NodeStatus>, String>> {
     let found = cluster.statuses(STATUS_TIMEOUT).map_err(io::Error::other)?;
     if let Some(id) = found.iter().position(Option::is_none) {
-        return Ok(Err(format!("replica {id} does not answer")));
+        return Ok(Err(format!("replica {id} does not respond")));
     }
     let statuses: Vec<_> = found.into_iter().flatten().collect();
     check_counters(&statuses)?;

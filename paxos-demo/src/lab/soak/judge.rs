@@ -38,7 +38,7 @@ pub fn judge(id: usize, series: &Series, end: &Holding) -> Vec<String> {
         let before = warm.get(warm.len() / 2).copied().unwrap_or_else(|| count(&series[0].1));
         if count(end) > before {
             findings.push(format!(
-                "replica {id}: {name} grew from {before} after the warm-up to {} in the end",
+                "replica {id}: {name} grew from {before} after the warm-up to {} at the end",
                 count(end)
             ));
         }

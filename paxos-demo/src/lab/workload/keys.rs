@@ -11,15 +11,15 @@ pub struct Keys {
     pub skew: Skew,
 }
 
-/// How often each key is asked for.
+/// Key access distribution.
 #[derive(
     Copy, Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize, clap::ValueEnum,
 )]
 #[serde(rename_all = "lowercase")]
 pub enum Skew {
-    /// All alike.
+    /// All keys are equally likely.
     Uniform,
-    /// The n-th one about 1/n as often as the first.
+    /// The n-th key is accessed about 1/n as often as the first.
     Zipf,
 }
 

@@ -158,9 +158,9 @@ impl Model {
 
     /// Checks the answer to the last command and remembers what it did.
     pub fn check(&mut self, result: &[u8]) -> Result<(), String> {
-        let outcome = Outcome::parse(result).map_err(|error| format!("unreadable answer: {error}"))?;
+        let outcome = Outcome::parse(result).map_err(|error| format!("malformed response: {error}"))?;
         let wrong =
-            |expected: &str| Err(format!("{:?} was answered {outcome:?}, expected {expected}", self.asked));
+            |expected: &str| Err(format!("{:?} returned {outcome:?}, expected {expected}", self.asked));
         match self.asked {
             Asked::Set { key, counter } => {
                 if outcome != Outcome::Done {

@@ -180,7 +180,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// From now on EXEC does nothing if one of these keys changes.
     async fn watch(&mut self, keys: Rest<'_>) -> Result<(), Refusal> {
         if self.watched.keys.len() + keys.len() > WATCHED_MAX {
-            return Err(Refusal::Said(format!("ERR a connection watches at most {WATCHED_MAX} keys here")));
+            return Err(Refusal::Said(format!("ERR a connection can watch at most {WATCHED_MAX} keys")));
         }
         let keys = Words::new(self.client.database, Keys::All, keys);
         rehearsal::watch(&mut self.pipeline, &keys.get(), &mut self.watched.keys).await.map(drop)

@@ -34,7 +34,7 @@ impl Budget {
         if self.left() == 0 {
             self.end(Refusal::beyond(format_args!("take {STEPS_MAX} steps")));
         } else if self.0.since.elapsed() > TIME_MAX {
-            self.end(Refusal::beyond(format_args!("take {} s", TIME_MAX.as_secs())));
+            self.end(Refusal::beyond(format_args!("run for {} s", TIME_MAX.as_secs())));
         }
         self.0.end.get().cloned().map_or(Ok(()), Err)
     }
@@ -61,5 +61,5 @@ impl Budget {
 
 /// What Lua unwinds with. Clients are told the reason instead.
 pub(super) fn over() -> mlua::Error {
-    mlua::Error::runtime("the script is over")
+    mlua::Error::runtime("the script was aborted")
 }

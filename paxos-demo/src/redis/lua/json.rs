@@ -20,7 +20,7 @@ const STRAY: u32 = 0x10_fe00;
 /// A text of JSON, or what is wrong with it.
 pub fn decode(lua: &Lua, text: &LuaString, depth_max: usize) -> Result<Value, String> {
     if text.as_bytes().len() > TEXT_BYTES_MAX {
-        return Err(format!("JSON is at most {TEXT_BYTES_MAX} bytes long here"));
+        return Err(format!("JSON is limited to {TEXT_BYTES_MAX} bytes"));
     }
     let (bytes, mut text) = (text.as_bytes(), String::new());
     for chunk in bytes.utf8_chunks() {
@@ -68,7 +68,7 @@ pub fn encode(value: &Value, options: Options) -> Result<Vec<u8>, String> {
 
 fn write(value: &Value, depth: usize, options: Options, json: &mut Vec<u8>) -> Result<(), String> {
     if json.len() > TEXT_BYTES_MAX {
-        return Err(format!("JSON is at most {TEXT_BYTES_MAX} bytes long here"));
+        return Err(format!("JSON is limited to {TEXT_BYTES_MAX} bytes"));
     }
     match value {
         Value::Nil => json.extend(b"null"),

@@ -116,7 +116,7 @@ fn command(sandbox: &mut Sandbox, given: &Table, count: usize) -> Result<Reply, 
             word.ok_or(Refusal::Plain("ERR Lua redis lib command arguments must be strings or integers"))?;
         bytes += word.len();
         if bytes > REQUEST_BYTES_MAX {
-            return Err(Refusal::Said(format!("ERR a command has at most {REQUEST_BYTES_MAX} bytes here")));
+            return Err(Refusal::Said(format!("ERR a command is limited to {REQUEST_BYTES_MAX} bytes")));
         }
         words.push(word);
     }

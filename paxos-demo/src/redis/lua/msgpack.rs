@@ -16,7 +16,7 @@ pub fn encode(value: &Value) -> Result<Vec<u8>> {
 
 fn put(value: &Value, depth: usize, out: &mut Vec<u8>) -> Result<()> {
     if out.len() > TEXT_BYTES_MAX {
-        return Err(Error::runtime(format!("MessagePack is at most {TEXT_BYTES_MAX} bytes long here")));
+        return Err(Error::runtime(format!("MessagePack is limited to {TEXT_BYTES_MAX} bytes")));
     }
     match *value {
         Value::Boolean(is) => return Ok(write::write_bool(out, is)?),

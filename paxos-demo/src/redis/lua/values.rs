@@ -66,7 +66,7 @@ pub fn from_lua(value: &Value) -> Result<Reply, Refusal> {
 fn take(bytes: usize, room: &mut usize) -> Result<(), Refusal> {
     let too_long = || {
         Refusal::beyond(format_args!(
-            "answer {TEXT_BYTES_MAX} bytes a script ({ITEM_BYTES} count for each item)"
+            "return {TEXT_BYTES_MAX} bytes per script (each item counts as {ITEM_BYTES})"
         ))
     };
     *room = room.checked_sub(bytes).ok_or_else(too_long)?;

@@ -252,7 +252,8 @@ impl<M: Model> Search<M> {
         for &i in &self.order[self.order.len().saturating_sub(SHOWN)..] {
             show(&mut text, i);
         }
-        let _ = writeln!(text, "  after which the state is {:?}. What may be next:", self.state);
+        let _ =
+            writeln!(text, "  after which the state is {:?}. Candidates for the next operation:", self.state);
         for &i in candidates.operations.iter().take(SHOWN) {
             show(&mut text, i);
         }
@@ -260,16 +261,17 @@ impl<M: Model> Search<M> {
             .filter(|i| !self.window.contains(*i) && self.answered[*i].needs.as_ref() == Some(&self.state));
         for (n, i) in waiting.take(SHOWN).enumerate() {
             if n == 0 {
-                let _ = writeln!(
-                    text,
-                    "  and the state must not be left, for it never comes back, and is needed by"
-                );
+                let _ = writeln!(text, "  and this state, which cannot recur, is still needed by");
             }
             show(&mut text, i);
         }
         let unused =
             self.unanswered.iter().zip(&*self.used).map(|(all, used)| all.called.len() - *used as usize);
-        let _ = write!(text, "  {} requests without an answer are not needed for it", unused.sum::<usize>());
+        let _ = write!(
+            text,
+            "  {} requests without a response are not needed for this order",
+            unused.sum::<usize>()
+        );
         self.best = (self.window.count(), text);
     }
 }

@@ -169,7 +169,8 @@ pub(super) fn parse(text: &str) -> Result<Story, StoryError> {
             }
             ["slots", n] => {
                 let slots = number(n).filter(|n: &u32| n.is_power_of_two());
-                story.slots = slots.ok_or_else(|| wrong("the number of slots is a power of two".into()))?;
+                story.slots =
+                    slots.ok_or_else(|| wrong("the number of slots must be a power of two".into()))?;
                 true
             }
             ["disk"] => {
@@ -183,7 +184,7 @@ pub(super) fn parse(text: &str) -> Result<Story, StoryError> {
             _ => false,
         };
         if head && !story.lines.is_empty() {
-            return Err(wrong("this belongs before the story".into()));
+            return Err(wrong("settings must precede the scenario's steps".into()));
         }
         if !head {
             let command =
@@ -193,9 +194,9 @@ pub(super) fn parse(text: &str) -> Result<Story, StoryError> {
     }
     let end = text.lines().count();
     let wrong = |what: &str| StoryError { line: end, what: what.to_owned() };
-    story.plant = plant.ok_or_else(|| wrong("no `plant:` line names what spoils this story"))?;
+    story.plant = plant.ok_or_else(|| wrong("no `plant:` line names the bug that this scenario detects"))?;
     let expects = story.lines.iter().any(|line| matches!(line.command, Command::Expect(_)));
-    if expects { Ok(story) } else { Err(wrong("a story expects something")) }
+    if expects { Ok(story) } else { Err(wrong("a scenario needs at least one expectation")) }
 }
 
 fn number<T: std::str::FromStr>(word: &str) -> Option<T> {
@@ -213,7 +214,7 @@ impl Words<'_> {
         Ok(match *words {
             ["propose", to, name] => {
                 if self.request(name).is_ok() {
-                    return Err(format!("`{name}` has been proposed; `retry` asks again"));
+                    return Err(format!("`{name}` has already been proposed; use `retry` to resend it"));
                 }
                 self.known.push(name.to_owned());
                 Command::Propose { to: self.node(to)?, name: name.to_owned() }
@@ -280,7 +281,7 @@ impl Words<'_> {
             [node, "recovers"] => role(node, Role::Recovers),
             [node, "changes", "view"] => role(node, Role::ChangesView),
             [node, "view", view] => {
-                let view = number(view).ok_or_else(|| format!("`{view}` is no view"))?;
+                let view = number(view).ok_or_else(|| format!("`{view}` is not a view number"))?;
                 Ok(Expect::View { node: self.node(node)?, view })
             }
             [node, kind @ ("voter" | "learner")] => {
@@ -291,13 +292,13 @@ impl Words<'_> {
             [name, "answered"] => Ok(Expect::Answered { name: self.request(name)?, answered: true }),
             [name, "open"] => Ok(Expect::Answered { name: self.request(name)?, answered: false }),
             [name, "committed", "once"] => Ok(Expect::CommittedOnce { name: self.request(name)? }),
-            _ => Err(format!("nothing to expect in `{}`", words.join(" "))),
+            _ => Err(format!("unknown expectation `{}`", words.join(" "))),
         }
     }
 
     fn node(&self, word: &str) -> Result<usize, String> {
         let node = number(word).filter(|node| *node < self.replicas);
-        node.ok_or_else(|| format!("`{word}` is no replica; there are {}", self.replicas))
+        node.ok_or_else(|| format!("`{word}` is not a replica; there are {}", self.replicas))
     }
 
     fn link(&self, from: &str, to: &str) -> Result<Link, String> {
@@ -313,14 +314,14 @@ impl Words<'_> {
     fn what(&self, words: &[&str]) -> Result<What, String> {
         let kind = |word: &str| {
             let kind = KINDS.iter().find(|kind| **kind == word).copied();
-            kind.ok_or_else(|| format!("`{word}` is no kind of packet"))
+            kind.ok_or_else(|| format!("`{word}` is not a packet kind"))
         };
         match *words {
             [] => Ok(What { kind: None, request: None }),
             [word] => Ok(What { kind: Some(kind(word)?), request: None }),
             // A story holds back a request that has yet to be made.
             [word, name] => Ok(What { kind: Some(kind(word)?), request: Some(name.to_owned()) }),
-            _ => Err(format!("`{}`: a kind of packet and a request", words.join(" "))),
+            _ => Err(format!("`{}`: expected a packet kind and a request", words.join(" "))),
         }
     }
 }

@@ -244,7 +244,7 @@ impl World {
                 && stage.is(what, &seen.frame)
         };
         let kept: Vec<Packed> = stage.seen.iter().filter(kept).cloned().collect();
-        let began = kept.first().ok_or("no such packet of an earlier life was seen there")?.at;
+        let began = kept.first().ok_or("no such packet of an earlier incarnation was seen there")?.at;
         let begins = self.now + TRAVEL_NS;
         for Packed { to, at, frame, .. } in kept {
             self.plan(begins + (at - began), Happening::Arrive { node: to, frame });
@@ -262,7 +262,7 @@ impl World {
             // An ack that nobody gave: it answers a Prepare that was sent.
             let prepare = What { kind: Some("Prepare"), ..what.clone() };
             let seen = stage.last_seen(to, from, &prepare).filter(|_| what.kind == Some("PrepareOk"));
-            let prepare = seen.and_then(|seen| header(&seen.frame)).ok_or("nothing like it was seen")?;
+            let prepare = seen.and_then(|seen| header(&seen.frame)).ok_or("no matching packet was seen")?;
             wire::prepare_ok(&prepare, ReplicaId(from as u8), life, prepare.last()).as_bytes().to_vec()
         };
         let frame = build(STRANGER, self.nodes[to].addr, &payload);

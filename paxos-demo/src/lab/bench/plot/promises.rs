@@ -56,7 +56,7 @@ fn name(of: &Series<'_>) -> String {
         name.push_str(&format!("\n+ {}", of.setting.durability));
     }
     if of.setting.authentication {
-        name.push_str("\n+ keys");
+        name.push_str("\n+ auth");
     }
     name
 }

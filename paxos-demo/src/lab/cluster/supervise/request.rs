@@ -78,7 +78,7 @@ pub(super) fn ask(dir: &Path, mut show: impl FnMut(&str)) -> io::Result<Result<(
             News::Failed(reason) => return Ok(Err(reason)),
         }
     }
-    Ok(Err("the cluster has ended".into()))
+    Ok(Err("the cluster has exited".into()))
 }
 
 /// Calls with a path of the socket that is short enough for one, however long the directory's is.

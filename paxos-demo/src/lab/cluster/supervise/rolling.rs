@@ -31,7 +31,7 @@ impl Supervisor {
         let news = match outcome {
             Ok(()) => News::Done,
             Err(error) => {
-                eprintln!("Not all were restarted: {error}");
+                eprintln!("Rolling restart incomplete: {error}");
                 News::Failed(error.to_string())
             }
         };
@@ -42,7 +42,9 @@ impl Supervisor {
     fn restart_all(&mut self, asker: &mut Asker, stop: &Stop) -> Result<(), ClusterError> {
         let spec = &self.cluster.spec;
         if (spec.replicas, spec.durability) == (1, Durability::Memory) {
-            return Err(ClusterError::Needed("it is the only one, and has the data in memory alone".into()));
+            return Err(ClusterError::Needed(
+                "it is the only replica and holds the data only in memory".into(),
+            ));
         }
         try_out(&spec.program)?;
         let mut todo: Vec<usize> = (0..spec.replicas).filter(|id| self.down[*id].is_none()).collect();
@@ -74,18 +76,18 @@ impl Supervisor {
         loop {
             self.tend()?;
             if let Some(mut other) = self.requests.as_ref().and_then(Requests::next) {
-                let _ = other.tell(&News::Failed("another rolling restart is under way".into()));
+                let _ = other.tell(&News::Failed("another rolling restart is in progress".into()));
             }
             if let Some(id) = self.deaths.iter().position(|deaths| *deaths >= DEATHS_MAX) {
                 return Err(ClusterError::KeepsEnding { id, log: last_words(&self.cluster.log_path(id)) });
             }
             let obstacle = if let Some(id) = self.absent() {
-                format!("replica {id} is not back yet")
+                format!("replica {id} is not ready")
             } else if self.cluster.spec.replicas == 1 {
                 return Ok(0);
             } else {
                 let look =
-                    lookout.wait(client, None, LOOK).map_err(ClusterError::system("ask for status"))?;
+                    lookout.wait(client, None, LOOK).map_err(ClusterError::system("query the status"))?;
                 match look {
                     (statuses, None) => return Ok(leader(&statuses).map_or(0, |replica| replica.id.index())),
                     (_, Some(obstacle)) => obstacle,
@@ -95,7 +97,7 @@ impl Supervisor {
                 return Err(ClusterError::Needed(obstacle));
             }
             if since.elapsed() > GLANCE && told.as_ref() != Some(&obstacle) {
-                tell(asker, format!("Waiting, since {obstacle}"))?;
+                tell(asker, format!("Waiting, because {obstacle}"))?;
                 told = Some(obstacle);
             }
             if stop.sleep(LOOK) {
@@ -119,7 +121,9 @@ fn take_next(todo: &mut Vec<usize>, leader: usize) -> Option<usize> {
 
 /// Whoever stops listening stops the rest of it.
 fn tell(asker: &mut Asker, progress: String) -> Result<(), ClusterError> {
-    asker.tell(&News::Progress(progress)).map_err(ClusterError::system("reach whoever asked for it"))
+    asker
+        .tell(&News::Progress(progress))
+        .map_err(ClusterError::system("reach the process that requested the restart"))
 }
 
 /// A file that is no program, or half of one, must not take the place of one that runs.
@@ -130,7 +134,7 @@ fn try_out(program: &Path) -> Result<(), ClusterError> {
     if output.status.success() {
         return Ok(());
     }
-    Err(failed()(std::io::Error::other(format!("--version ends with {}", output.status))))
+    Err(failed()(std::io::Error::other(format!("--version exited with {}", output.status))))
 }
 
 #[cfg(test)]
