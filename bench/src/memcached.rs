@@ -143,6 +143,6 @@ mod tests {
             });
             load(BatchSocket::new(client, 1), &gets, 60.0, &Stop::default()).unwrap_err()
         });
-        assert_eq!(error.to_string(), "memcached answered value 1");
+        assert_eq!(error.to_string(), "memcached returned value 1");
     }
 }

@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    #[should_panic = "bytes held at a time"]
+    #[should_panic = "peak allocation of"]
     fn a_length_that_is_trusted_is_noticed() {
         let claimed = 1 << 30;
         bounded(4096, || Vec::<u8>::with_capacity(claimed));

@@ -77,7 +77,7 @@ mod tests {
     #[test]
     fn every_visit_counts_once_in_whatever_order_it_was_answered() {
         assert!(checked(&[]).is_empty() && checked(&[2, 1, 3]).is_empty());
-        assert!(checked(&[1, 2, 2, 3])[0].contains("visit 2 of /articles/03 was answered twice"));
+        assert!(checked(&[1, 2, 2, 3])[0].contains("visit 2 of /articles/03 was acknowledged twice"));
         assert!(checked(&[4, 1, 2])[0].contains("visit 4"));
         assert!(checked(&[0, 1]).len() == 1 && checked(&[2]).len() == 1);
     }

@@ -44,6 +44,6 @@ fn commits_that_name_no_versions_are_noticed() {
     for &workload in Workload::value_variants() {
         let run =
             measure(&Spec { checks: false, ..crowded(System::Kernel, workload) }, &Stop::default()).unwrap();
-        assert!(run.problem.as_ref().is_some_and(|problem| problem.contains("by itself")), "{run:?}");
+        assert!(run.problem.as_ref().is_some_and(|problem| problem.contains("serial execution")), "{run:?}");
     }
 }

@@ -226,7 +226,7 @@ mod tests {
             electrode_replica::node::config::ClusterConfig::new(7, vec![nobody.local_addr().unwrap()]);
         let mut client = Client::open(crate::store::session::Group::new(&config)).unwrap();
         let (statuses, obstacle) = Lookout::default().wait(&mut client, None, Duration::ZERO).unwrap();
-        assert_eq!((statuses, obstacle), (vec![None], Some("no replica leads".into())));
+        assert_eq!((statuses, obstacle), (vec![None], Some("there is no leader".into())));
     }
 
     /// The obstacles for any one of them, and for the first one.
@@ -243,26 +243,26 @@ mod tests {
         for role in [Forming, ViewChange, Recovering] {
             whys(&group(&[Follower, Leader, role]))
                 .iter()
-                .for_each(|why| assert!(why.contains("replica 2 is not back")));
+                .for_each(|why| assert!(why.contains("replica 2 is not ready")));
             let [any, first] = whys(&group(&[role, Leader, Follower]));
-            assert!(any.contains("replica 0 is not back"));
+            assert!(any.contains("replica 0 is not ready"));
             assert_eq!(first, "", "itself it does not need");
         }
-        assert_eq!(whys(&group(&[Follower, Follower, Follower])), ["no replica leads"; 2]);
+        assert_eq!(whys(&group(&[Follower, Follower, Follower])), ["there is no leader"; 2]);
         let with = |change: fn(&mut Option<NodeStatus>)| {
             let mut statuses = well.clone();
             change(&mut statuses[2]);
             whys(&statuses)
         };
-        assert_eq!(with(|status| *status = None), ["replica 2 does not answer"; 2]);
+        assert_eq!(with(|status| *status = None), ["replica 2 does not respond"; 2]);
         let old = with(|status| status.as_mut().unwrap().replica.view = View(3));
         assert!(old[1].contains("in view 3"), "{old:?}");
         let leaves = with(|status| status.as_mut().unwrap().node.leaving = Leaving::Now);
-        assert_eq!(leaves, ["replica 2 leaves"; 2]);
+        assert_eq!(leaves, ["replica 2 is shutting down"; 2]);
         let cut_off = with(|status| status.as_mut().unwrap().node.cut_off = true);
-        assert_eq!(cut_off, ["replica 2 hears no leader"; 2]);
+        assert_eq!(cut_off, ["replica 2 has no contact with a leader"; 2]);
         let behind = with(|status| status.as_mut().unwrap().replica.last_op = OpNumber(89));
-        assert!(behind[1].contains("does not have everything"), "{behind:?}");
+        assert!(behind[1].contains("has not caught up"), "{behind:?}");
     }
 
     #[test]
@@ -272,11 +272,11 @@ mod tests {
         five[4] = None;
         assert_eq!(whys(&five), [""; 2]);
         five[3] = None;
-        assert_eq!(whys(&five), ["replica 3 does not answer"; 2]);
+        assert_eq!(whys(&five), ["replica 3 does not respond"; 2]);
         assert!(can_go_on(&five, 4) && !can_go_on(&five, 0));
         assert_eq!(whys(&group(&[Follower, Leader])), [""; 2], "the other one keeps everything");
         assert!(!can_go_on(&group(&[Follower, Leader]), 0), "but it cannot go on");
-        assert_eq!(whys(&group(&[Leader])), ["there is no other"; 2]);
+        assert_eq!(whys(&group(&[Leader])), ["there is no other voter"; 2]);
     }
 
     #[test]
@@ -304,11 +304,11 @@ mod tests {
         assert_eq!(voters(&four, 3), [1, 3]);
         four[3] = None;
         let why = super::obstacle(&four, &[1, 3], Some(OpNumber(90)), Some(&[]), Some(1));
-        assert_eq!(why.as_deref(), Some("replica 3 does not answer"));
+        assert_eq!(why.as_deref(), Some("replica 3 does not respond"));
         assert!(!super::can_go_on(&four, &[1, 3], &[], 1));
         // Whoever asks may have an older file.
         let why = super::obstacle(&four[..3], &[1, 3], Some(OpNumber(90)), Some(&[]), Some(1));
-        assert_eq!(why.as_deref(), Some("replica 3 does not answer"));
+        assert_eq!(why.as_deref(), Some("replica 3 does not respond"));
         assert!(!super::can_go_on(&four[..3], &[1, 3], &[], 1));
     }
 }

@@ -211,14 +211,11 @@ mod tests {
         for (group, words) in [
             ([follows, leads, follows], "3 of 3, serving, "),
             ([None, leads, follows], "2 of 3, serving, "),
-            ([follows, None, follows], "2 of 3, led by replica 1, which cannot be reached from here, "),
-            (
-                [None, leads, None],
-                "1 of 3, led by replica 1; whether others follow cannot be seen from here, ",
-            ),
-            ([lost, leads, lost], "1 of 3, not serving: too few replicas follow the one that leads, "),
-            ([changes, None, lost], "0 of 3, not serving: no replica leads, "),
-            ([follows, changes, follows], "0 of 3, not serving: no replica leads, "),
+            ([follows, None, follows], "2 of 3, led by replica 1, which is unreachable from here, "),
+            ([None, leads, None], "1 of 3, led by replica 1; its quorum cannot be confirmed from here, "),
+            ([lost, leads, lost], "1 of 3, not serving: the leader has too few followers, "),
+            ([changes, None, lost], "0 of 3, not serving: there is no leader, "),
+            ([follows, changes, follows], "0 of 3, not serving: there is no leader, "),
         ] {
             let said = in_words(&statuses(group), &[0, 1, 2]);
             assert!(said.starts_with(words), "{said}");

@@ -168,11 +168,11 @@ mod tests {
         assert!(passwords.has(b"three").unwrap() && !passwords.has(b"one").unwrap(), "it holds at once");
 
         for (bytes, said) in [
-            (&b"\n\n"[..], "no password in it"),
-            (b"one\n two", "line 2 begins or ends with a space"),
+            (&b"\n\n"[..], "contains no password"),
+            (b"one\n two", "line 2 has leading or trailing whitespace"),
             (b"\xff\xfeo\0n\0e\0", "UTF-8"),
             (b"o\0n\0e\0", "UTF-8"),
-            (&[b'x'; 20_000], "far too long"),
+            (&[b'x'; 20_000], "too large"),
         ] {
             keep(bytes);
             let error = Passwords::in_file(&path).unwrap_err().to_string();

@@ -55,12 +55,15 @@ fn a_store_moves_to_a_group_of_other_members() {
         run("backup", &old, &[], &file)
     });
     let made = done(&made);
-    assert!(made.contains("the store after op") && !made.contains("in place of"), "{made}");
-    assert!(done(&run("backup", &old, &[], &file)).contains("in place of the file that was there"));
-    assert!(refused(&run("backup", &old, &[], temp.path())).contains("name the file in it"));
-    assert!(refused(&run("backup", &old, &["--from", "7"], &file)).contains("names replicas 0 to 2"));
+    assert!(made.contains("the store after op") && !made.contains("replacing"), "{made}");
+    assert!(done(&run("backup", &old, &[], &file)).contains("replacing the existing file"));
+    assert!(refused(&run("backup", &old, &[], temp.path())).contains("specify a file name"));
+    assert!(refused(&run("backup", &old, &["--from", "7"], &file)).contains("lists replicas 0 to 2"));
     let none = refused(&run("restore", &old, &[], &old.config_path()));
-    assert!(none.contains("cannot be restored: not a snapshot. `paxos-demo backup`"), "{none}");
+    assert!(
+        none.contains("cannot be restored: not a snapshot. Use a file created by `paxos-demo backup`"),
+        "{none}"
+    );
     assert_eq!(std::fs::read_dir(temp.path()).unwrap().count(), 1, "nothing unfinished is left");
 
     let mut spec = loopback(5);
@@ -79,7 +82,7 @@ fn a_store_moves_to_a_group_of_other_members() {
     (0..2).for_each(|id| old.kill(id).unwrap());
     let last = temp.path().join("last.backup");
     assert!(refused(&run("backup", &old, &[], &last)).contains("--from N"));
-    assert!(refused(&run("backup", &old, &["--from", "1"], &last)).contains("replica 1 does not answer"));
+    assert!(refused(&run("backup", &old, &["--from", "1"], &last)).contains("replica 1 does not respond"));
     assert!(!last.exists());
     assert!(done(&run("backup", &old, &["--from", "2"], &last)).contains("from replica 2"));
     done(&run("restore", &new, &["--merge"], &last));
@@ -112,7 +115,7 @@ fn what_one_disk_holds_is_rescued() {
     });
     let nowhere = data.join("replica-3");
     let from_nowhere = ["--from", "2", "--data-dir", nowhere.to_str().unwrap()];
-    assert!(refused(&run("backup", &old, &from_nowhere, &file)).contains("is no data directory"));
+    assert!(refused(&run("backup", &old, &from_nowhere, &file)).contains("is not a data directory"));
     assert!(!nowhere.exists());
     let dir = data.join("replica-2");
     let from_disk = ["--from", "2", "--data-dir", dir.to_str().unwrap()];
@@ -158,7 +161,7 @@ fn a_survivor_is_adopted_by_a_new_group() {
         old.statuses(crate::common::PATIENCE).unwrap().remove(2).filter(|status| status.replica.keys == 1)
     });
     let (flags, own) = (["--from", "2", "--into", into.to_str().unwrap()], old.config_path());
-    assert!(refused(&run("adopt", &old, &flags, &file)).contains("the group serves"));
+    assert!(refused(&run("adopt", &old, &flags, &file)).contains("the group is still available"));
     (0..2).for_each(|id| old.kill(id).unwrap());
     assert!(
         refused(&run("adopt", &old, &["--from", "2", "--into", own.to_str().unwrap()], &file))
@@ -171,7 +174,7 @@ fn a_survivor_is_adopted_by_a_new_group() {
     let mut adopts =
         spawn(Command::new(program()).args(["adopt", "--config"]).arg(own).args(flags).arg(&file));
     wait_for("the survivor's state", || (file.exists() && into.exists()).then_some(()));
-    assert!(refused(&run("adopt", &old, &flags, &file)).contains("is there already"));
+    assert!(refused(&run("adopt", &old, &flags, &file)).contains("already exists"));
     old.kill(2).unwrap();
     let _new = [0, 1, 2].map(|id| {
         let line = format!("replica --config new.toml --id {id} --data-dir {id} --bootstrap --backend udp");

@@ -48,7 +48,7 @@ fn a_group_that_is_up_is_not_started_twice() {
     let first = start(spec(Durability::Memory));
     let config = std::fs::read(first.config_path()).unwrap();
     let second = Cluster::start(spec(Durability::Disk), &Stop::default()).map(drop).unwrap_err().to_string();
-    assert!(second.contains("another `paxos-demo cluster` keeps up"), "{second}");
+    assert!(second.contains("in use by another `paxos-demo cluster`"), "{second}");
     assert_eq!(std::fs::read(first.config_path()).unwrap(), config);
 }
 
@@ -338,7 +338,7 @@ fn a_replica_waits_for_no_reader_of_its_output() {
     signal(replica.0.id(), libc::SIGHUP);
     let mut line = String::new();
     std::io::BufReader::new(reader).read_line(&mut line).unwrap();
-    assert!(line.contains("lines before this one are lost"), "{line}");
+    assert!(line.contains("log lines were dropped"), "{line}");
     assert!(!replica.has_ended());
 }
 

@@ -75,7 +75,7 @@ fn generators_that_begin_together_are_one_and_leave_nothing() {
     // It was written beside its parts: `*.json` names it as well.
     let output = run(&["load", "--join", &names[0], &names[2]]);
     assert_eq!(output.status.code(), Some(1));
-    assert!(stderr(&output).contains("in another of these reports"), "{}", stderr(&output));
+    assert!(stderr(&output).contains("already included in another report"), "{}", stderr(&output));
 }
 
 /// Whoever waits for the group has arrived all the same: a stop of 0.8 s is what hundreds of requests notice, not one for each client.
@@ -128,12 +128,12 @@ fn what_cannot_be_is_said_and_what_to_try() {
     let json = cluster.config_path().with_file_name("overload.json");
     let text = said(&cluster, &format!("--rate 10000000 --seconds 0.1 --json {}", json.display()), 1);
     match read(&json).report.runs[0].requests {
-        0 => assert!(text.contains("nothing was answered in a whole window"), "{text}"),
-        _ => assert!(text.contains("ask for less with --rate") && text.contains("--clients"), "{text}"),
+        0 => assert!(text.contains("no request completed in a measurement window"), "{text}"),
+        _ => assert!(text.contains("lower --rate") && text.contains("--clients"), "{text}"),
     }
     let text = said(&cluster, "--payload-bytes 64,5000 --seconds 0.1", 1);
     assert!(text.contains("--payload-bytes") && text.contains("shorter"), "{text}");
-    assert!(said(&cluster, "--start-at 5", 2).contains("seconds since 1970"));
+    assert!(said(&cluster, "--start-at 5", 2).contains("takes a Unix time"));
     let missing = said(&cluster, "--join no.json", 1);
     assert!(missing.contains("cannot read no.json"), "{missing}");
     let toml = cluster.config_path();
@@ -141,5 +141,5 @@ fn what_cannot_be_is_said_and_what_to_try() {
     assert!(text.contains("cluster.toml: no report"), "{text}");
     cluster.kill(0).unwrap();
     let text = said(&cluster, "", 1);
-    assert!(text.contains("no replica of") && text.contains("Does the group run"), "{text}");
+    assert!(text.contains("no replica of") && text.contains("Check that the group is running"), "{text}");
 }

@@ -74,7 +74,7 @@ fn bench_shows_what_keys_cost() {
         let summary = report.summary.iter().find(to_itself).expect("compared with itself");
         assert!(summary.setting.authentication && !summary.vs_authentication && summary.pairs == 1);
     }
-    assert!(stdout(&output).contains("x without keys"), "{}", stdout(&output));
+    assert!(stdout(&output).contains("vs no auth"), "{}", stdout(&output));
 }
 
 #[test]
@@ -99,7 +99,7 @@ fn bench_shows_what_a_disk_costs_and_where_the_leader_is() {
         assert!(run.leader_user_us_per_request <= run.leader_cpu_us_per_request, "{run:?}");
         assert!(run.leader_cpu_us_per_request > 0.0, "{run:?}");
     }
-    assert!(stdout(&output).contains("x in memory"), "{}", stdout(&output));
+    assert!(stdout(&output).contains("vs memory"), "{}", stdout(&output));
 }
 
 #[test]
@@ -118,7 +118,7 @@ fn only_one_series_of_runs_is_drawn() {
     assert!(stderr(&output).contains("the commit differs (aaaa, bbbb)"), "{}", stderr(&output));
     let output = plot(&[&one, &one]);
     assert_eq!(output.status.code(), Some(0), "nothing to draw is no failure");
-    assert!(stderr(&output).contains("nothing was varied"), "{}", stderr(&output));
+    assert!(stderr(&output).contains("vary no parameter"), "{}", stderr(&output));
 }
 
 #[test]
@@ -139,7 +139,7 @@ fn demo_checks_everything_and_exits_0() {
     let json = temp.path().join("demo.json");
     let output = run(&["demo", "--replicas", "3", "--seconds", "0.3", "--json", json.to_str().unwrap()]);
     assert_eq!(output.status.code(), Some(0), "{}{}", stdout(&output), stderr(&output));
-    assert!(stdout(&output).contains("answers were right"), "{}", stdout(&output));
+    assert!(stdout(&output).contains("responses were correct"), "{}", stdout(&output));
     assert!(stdout(&output).contains("kernel UDP"), "{}", stdout(&output));
     let report: Report = serde_json::from_str(&std::fs::read_to_string(&json).unwrap()).unwrap();
     assert_eq!(report.runs.iter().any(|run| run.backend == "ebpf"), cfg!(feature = "ebpf"));

@@ -126,7 +126,7 @@ fn a_voter_with_a_frozen_disk_does_not_count() {
 
     let _frozen = freeze();
     let warning = stdout(&site.run("stop --id 2"));
-    assert!(warning.contains("Nobody is served") && warning.contains("replica 1"), "{warning}");
+    assert!(warning.contains("The group is unavailable") && warning.contains("replica 1"), "{warning}");
 }
 
 #[test]

@@ -59,7 +59,7 @@ fn a_replica_answers_monitoring() {
         stream.read_to_string(&mut answer).unwrap();
         Some(answer)
     };
-    wait_for("a replica that serves", || ask("/ready").filter(|answer| answer.contains("it leads")));
+    wait_for("a replica that serves", || ask("/ready").filter(|answer| answer.contains("\r\n\r\nleader")));
     let client = |request: &[&str]| {
         let mut client = Command::new(program());
         // Where it is in the line does not matter.

@@ -82,7 +82,7 @@ impl Site {
 
     fn await_all(&self) {
         let is_well = |(line, running): (&str, &Option<_>)| {
-            running.is_none() || line.ends_with("follows") || line.ends_with("leads")
+            running.is_none() || line.ends_with("follower") || line.ends_with("leader")
         };
         wait_for("all that run", || {
             self.member("list").ok()?.lines().zip(&self.running).all(is_well).then_some(())
@@ -124,7 +124,7 @@ fn a_whole_group_moves_while_it_serves() {
     for (wrong, said) in [
         (format!("move 1 {}", site.address(2)), "the address of replica 2"),
         (format!("move 3 {}", site.address(3)), "there is no replica 3"),
-        (format!("add 4 {}", site.address(3)), "would be replica 3"),
+        (format!("add 4 {}", site.address(3)), "add a new member as replica 3"),
         (format!("add 1 {}", site.address(3)), "member move"),
         ("add 3 [fd76::9]:7100".into(), "same kind"),
     ] {
@@ -132,7 +132,7 @@ fn a_whole_group_moves_while_it_serves() {
         assert!(refused.contains(said), "{wrong}: {refused}");
     }
     site.member(&format!("move 1 {} --dry-run", site.address(4))).unwrap();
-    assert!(site.member("save").unwrap().contains("has all addresses"), "nothing has changed");
+    assert!(site.member("save").unwrap().contains("is up to date"), "nothing has changed");
 
     let written = site.under_writes(|site| {
         for id in [2, 1, 0] {

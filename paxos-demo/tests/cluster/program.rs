@@ -152,7 +152,7 @@ fn a_group_on_virtual_hosts_is_reached_from_there_alone() {
     let inside = cluster.fabric().unwrap().host(0).netns().run(|| client(&[])).unwrap();
     assert_eq!(stdout(&inside), "OK\n");
     drop(cluster);
-    assert!(refusal().contains("has ended"), "{}", refusal());
+    assert!(refusal().contains("has exited"), "{}", refusal());
 }
 
 #[test]
@@ -174,7 +174,7 @@ fn a_replica_that_cannot_start_says_why() {
         Ok(_) => panic!("on loopback every peer is local, and no packet meets a hook"),
         Err(error) => error.to_string(),
     };
-    assert!(error.contains("replica 0 ended") && error.contains("error:"), "{error}");
+    assert!(error.contains("replica 0 exited") && error.contains("error:"), "{error}");
 }
 
 #[test]
@@ -387,18 +387,18 @@ fn a_host_knows_what_it_can_do_with_a_configuration() {
     };
     refused("cannot read the key file");
     assert!(run(&["key", "new", keys.to_str().unwrap()]).status.success());
-    refused("cannot be had");
+    refused("cannot bind");
     drop(own);
     if !is_connected {
-        return refused("only this host reaches it");
+        return refused("is reachable only from this host");
     }
     let output = check();
     assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
     for words in [
         "(MTU",
-        "203.0.113.1:7100: not this host's",
+        "203.0.113.1:7100: not local",
         "backend of `auto`: ",
-        "alone may read it",
+        "can read it, so the replica must run as",
         "here: replica 0",
     ] {
         assert!(stdout(&output).contains(words), "no {words} in {}", stdout(&output));
@@ -408,10 +408,10 @@ fn a_host_knows_what_it_can_do_with_a_configuration() {
     group.key_file = None;
     group.replicas[0] = "127.0.0.1:7100".parse().unwrap();
     group.save(&file).unwrap();
-    refused("only this host reaches it");
+    refused("is reachable only from this host");
     group.replicas.remove(0);
     group.save(&file).unwrap();
-    refused("none of its addresses is this host's");
+    refused("none of its addresses is local");
 }
 
 #[test]

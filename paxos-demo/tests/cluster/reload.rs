@@ -23,9 +23,13 @@ fn a_file_is_taken_over_or_refused_whole() {
     assert_eq!(bounds(), [Some(5_000_000); 3]);
 
     let (code, said) = reload("state_bytes_max = 6000000\nprotected = true", &[]);
-    assert_eq!((code, said.matches("refuses a file: protected changes only when").count()), (1, 3), "{said}");
+    assert_eq!(
+        (code, said.matches("rejected a file: protected changes only when").count()),
+        (1, 3),
+        "{said}"
+    );
     let (code, said) = reload("state_bytes_max = 6000000\nlog_level = 'loud'", &[]);
-    assert!(code == 1 && said.contains("`loud`") && !said.contains("refuses"), "nobody is asked: {said}");
+    assert!(code == 1 && said.contains("`loud`") && !said.contains("rejected"), "nobody is asked: {said}");
     assert_eq!(bounds(), [Some(5_000_000); 3]);
 
     let (code, said) = reload("state_bytes_max = 5000000", &["--id", "1"]);
@@ -36,14 +40,14 @@ fn a_file_is_taken_over_or_refused_whole() {
     let other = file.with_file_name("other.toml");
     std::fs::write(&other, format!("log_level = 'warn'\n{text}")).unwrap();
     let said = crate::common::stderr(&crate::common::run(&["reload", "--config", other.to_str().unwrap()]));
-    assert!(said.contains("cluster.toml, which is another text"), "{said}");
+    assert!(said.contains("cluster.toml, which has different contents"), "{said}");
 
     crate::common::signal(cluster.pid(2).unwrap(), libc::SIGSTOP);
     let (code, said) = reload("", &[]);
-    assert!(code == 1 && said.contains("replica 2 runs here and does not answer"), "{said}");
+    assert!(code == 1 && said.contains("replica 2 runs here but does not respond"), "{said}");
     cluster.kill(2).unwrap();
     let (code, said) = reload("", &["--id", "2"]);
-    assert!(code == 1 && said.contains("no replica 2 on this machine answers"), "{said}");
+    assert!(code == 1 && said.contains("no replica 2 on this machine responds"), "{said}");
     let (code, said) = reload("", &[]);
-    assert!(code == 0 && said.contains("not asked: 2."), "{said}");
+    assert!(code == 0 && said.contains("(remote or unreachable): 2."), "{said}");
 }

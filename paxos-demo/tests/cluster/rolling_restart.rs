@@ -122,10 +122,10 @@ fn a_new_program_is_taken_and_nobody_notices() {
             .and_then(|rest| rest.strip_suffix(" ..."))
             .expect(&first);
         let waits = lines.next().expect("the next one has to wait").unwrap();
-        assert_eq!(waits, format!("Waiting, since replica {id} is not back yet"));
+        assert_eq!(waits, format!("Waiting, because replica {id} is not ready"));
         let second = said(&site.ask().output().unwrap());
         assert!(
-            second.contains("not all replicas were restarted: another rolling restart is under way"),
+            second.contains("not all replicas were restarted: another rolling restart is in progress"),
             "{second}"
         );
 
@@ -139,7 +139,7 @@ fn a_new_program_is_taken_and_nobody_notices() {
 
         let rest: Vec<String> = lines.map(Result::unwrap).collect();
         assert!(restart.wait().unwrap().success(), "{rest:?}");
-        assert_eq!(rest.last().unwrap(), "All replicas have been restarted and serve.");
+        assert_eq!(rest.last().unwrap(), "All replicas have been restarted and are ready.");
         drop(end);
         let count = writer.join().unwrap();
         assert_eq!(client.get(b"count").unwrap().unwrap(), count.to_le_bytes());
@@ -161,13 +161,13 @@ fn a_program_that_does_not_work_ends_no_group() {
     site.install("exit 3");
     let refused = site.ask().output().unwrap();
     assert_eq!(refused.status.code(), Some(1));
-    assert!(said(&refused).contains("--version ends with exit status: 3"), "{}", said(&refused));
+    assert!(said(&refused).contains("--version exited with exit status: 3"), "{}", said(&refused));
     assert_eq!(site.pids(), before, "nobody was restarted for that");
 
     site.install("[ \"$1\" = replica ] && echo it is broken && exit 1");
     let broken = site.ask().output().unwrap();
     assert_eq!(broken.status.code(), Some(1));
-    assert!(said(&broken).contains("ends again and again; it said:\n"), "{}", said(&broken));
+    assert!(said(&broken).contains("exits repeatedly; its log:\n"), "{}", said(&broken));
     assert!(said(&broken).contains("it is broken"), "{}", said(&broken));
     assert_eq!(client.get(b"k").unwrap().as_deref(), Some(&b"v"[..]), "the others go on");
 
@@ -183,13 +183,13 @@ fn who_is_not_there_is_not_waited_for() {
     let mut site = Site::start(1);
     let only = site.ask().output().unwrap();
     assert_eq!(only.status.code(), Some(1));
-    assert!(said(&only).contains("it is the only one"), "{}", said(&only));
+    assert!(said(&only).contains("it is the only replica"), "{}", said(&only));
     site.cluster.kill().unwrap();
     assert!(site.path("data/rolling-restart").exists(), "it had no time to tidy up");
     // Its descriptors are closed at the latest when it can be reaped.
     let nobody = wait_for("its end", || {
         let output = site.ask().output().unwrap();
-        said(&output).contains("no `paxos-demo cluster` keeps a group up").then_some(output)
+        said(&output).contains("no `paxos-demo cluster` is running").then_some(output)
     });
     assert_eq!(nobody.status.code(), Some(1));
 }

@@ -134,7 +134,7 @@ impl Soaked {
     fn report(self) -> soak::SoakReport {
         let Self { cluster, before, loaded, about, args } = self;
         let report = soak::close(cluster, &before, loaded, about, &args, &Stop::default()).unwrap();
-        let dead = "the books cannot be closed: replica 2 ended with signal: 9";
+        let dead = "cannot complete the packet accounting: replica 2 exited with signal: 9";
         assert!(report.findings.iter().any(|text| text.starts_with(dead)), "{report:?}");
         report
     }
@@ -200,7 +200,7 @@ fn an_interrupted_soak_leaves_nothing_and_says_so() {
         let output = soak.wait_with_output().unwrap();
         let said = String::from_utf8_lossy(&output.stderr);
         assert_eq!(output.status.code(), Some(1), "{said}");
-        assert!(said.contains("interrupted; everything that was made is removed"), "{said}");
+        assert!(said.contains("interrupted; all temporary resources were removed"), "{said}");
         assert!(replicas.iter().all(|pid| !alive(*pid)));
         assert_eq!(std::fs::read_dir(temp.path()).unwrap().count(), 0, "files, and no report of a part");
         wait_for("the end of their maps", || {

@@ -109,18 +109,21 @@ fn memory_that_nobody_else_has_is_not_stopped_but_by_force() {
     let (code, said) = stop(&config, 1, &[]);
     assert_eq!(code, Some(1), "{said}");
     assert!(
-        said.contains("would lose data, since replica 0 does not answer") && said.contains("--force"),
+        said.contains("would lose data, because replica 0 does not respond") && said.contains("--force"),
         "{said}"
     );
     assert!(!cluster.has_ended(1));
     let (code, said) = stop(&config, 1, &["--force"]);
     assert_eq!(code, Some(0), "{said}");
-    assert!(cluster.has_ended(1) && said.contains("Nobody is served until replica 1 is back"), "{said}");
+    assert!(
+        cluster.has_ended(1) && said.contains("The group is unavailable until replica 1 is back"),
+        "{said}"
+    );
 
     let (code, said) = stop(&config, 1, &[]);
-    assert!(code == Some(1) && said.contains("replica 1 does not answer at 127.0.0.1:"), "{said}");
+    assert!(code == Some(1) && said.contains("replica 1 does not respond at 127.0.0.1:"), "{said}");
     let (code, said) = stop(&config, 3, &[]);
-    assert!(code == Some(1) && said.contains("names replicas 0 to 2"), "{said}");
+    assert!(code == Some(1) && said.contains("lists replicas 0 to 2"), "{said}");
 }
 
 /// Whether it ever goes on nobody can tell, so it is named at once and left alone. What it was asked before it does later.
@@ -132,7 +135,9 @@ fn a_replica_that_hangs_is_not_waited_for() {
     for more in [&[][..], &["--force"]] {
         let (code, said) = stop(&config, 0, more);
         assert!(
-            code == Some(1) && said.contains("replica 0 does not answer") && said.contains("it hangs"),
+            code == Some(1)
+                && said.contains("replica 0 does not respond")
+                && said.contains("it is down, hangs"),
             "{said}"
         );
     }
@@ -150,7 +155,7 @@ fn a_stop_that_would_lose_data_is_taken_back() {
     let pid = cluster.pid(1).unwrap();
     signal(pid, libc::SIGTERM);
     let says = |cluster: &Cluster, what: &str| cluster.log_tail(1).unwrap().contains(what).then_some(());
-    wait_for("the reason", || says(&cluster, "still needed, since replica 0 does not answer"));
+    wait_for("the reason", || says(&cluster, "delaying shutdown because replica 0 does not respond"));
     signal(pid, libc::SIGURG);
     wait_for("the end of that", || says(&cluster, "not stopping"));
     cluster.restart(0).unwrap();
@@ -194,7 +199,7 @@ fn what_is_on_disk_is_not_lost_by_any_stop() {
     let mut cluster = start(spec);
     for (id, waits) in [(2, false), (1, true), (0, true)] {
         let (code, said) = stop(&cluster.config_path(), id, &[]);
-        assert_eq!((code, said.contains("Nobody is served")), (Some(0), waits), "{said}");
+        assert_eq!((code, said.contains("The group is unavailable")), (Some(0), waits), "{said}");
         assert!(cluster.has_ended(id));
     }
 }
@@ -216,7 +221,7 @@ fn a_process_without_the_address_is_left_alone() {
     assert!(said.contains("does not run here"), "{said}");
     // This process has the address, and is a program of its own.
     let said = pretend(socket(), &config, std::process::id(), || stop(&config, 0, &["--force"]));
-    assert!(said.contains("no `paxos-demo replica`"), "{said}");
+    assert!(said.contains("not `paxos-demo replica`"), "{said}");
 }
 
 #[test]

@@ -33,10 +33,10 @@ fn kill(group: usize, replica: usize) -> impl FnOnce(&mut Watch<'_>) -> Result<(
 fn a_replica_that_dies_ends_it_and_is_named() {
     let error = failed(1, &Stop::default(), kill(0, 1));
     assert!(matches!(error, BenchError::Cluster(ClusterError::Died { id: 1, .. })), "{error}");
-    assert!(error.to_string().starts_with("replica 1 ended with signal: 9"), "{error}");
+    assert!(error.to_string().starts_with("replica 1 exited with signal: 9"), "{error}");
     // The leader's death is one as well, and of several groups it is said which.
     let error = failed(2, &Stop::default(), kill(1, 0)).to_string();
-    assert!(error.starts_with("group 2: replica 0 ended with signal: 9"), "{error}");
+    assert!(error.starts_with("group 2: replica 0 exited with signal: 9"), "{error}");
 }
 
 #[test]

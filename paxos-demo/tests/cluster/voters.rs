@@ -42,7 +42,7 @@ impl Operator {
     /// Indexes of those that vote.
     fn voters(&self) -> Vec<usize> {
         let list = self.does(&["list"]);
-        list.lines().enumerate().filter(|(_, line)| line.contains(": votes")).map(|(id, _)| id).collect()
+        list.lines().enumerate().filter(|(_, line)| line.contains(": voter")).map(|(id, _)| id).collect()
     }
 }
 
@@ -173,7 +173,7 @@ fn strangers_take_over(founders: usize, backend: BackendChoice, durability: Dura
         if founders == 1 {
             // It began alone, and is needed now while another one is away.
             signal(newcomers[1].0.id(), libc::SIGSTOP);
-            for (sent, said) in [(libc::SIGTERM, "still needed"), (libc::SIGURG, "not stopping")] {
+            for (sent, said) in [(libc::SIGTERM, "delaying shutdown"), (libc::SIGURG, "not stopping")] {
                 signal(cluster.pid(0).unwrap(), sent);
                 let log = file.with_file_name("replica-0.log");
                 wait_for(said, || std::fs::read_to_string(&log).unwrap().contains(said).then_some(()));

@@ -88,7 +88,7 @@ fn redis_cli_knows_every_command() {
         ("INCRBYFLOAT city 1", "ERR value is not a valid float"),
         ("MEMORY USAGE f", "134"),
         ("MEMORY USAGE none", ""),
-        ("MEMORY DOCTOR", "ERR MEMORY has only USAGE here"),
+        ("MEMORY DOCTOR", "ERR MEMORY supports only USAGE here"),
         ("DEL f", "1"),
         ("CONFIG GET save", "save"),
         ("CONFIG GET appendonly", "appendonly\nno"),
@@ -219,7 +219,7 @@ fn a_result_that_is_too_long_says_so() {
     for key in ["a", "b", "c"] {
         assert_eq!(client.call(&["SET", key, &value]), "+OK");
     }
-    let said = "-ERR the result is longer than this group returns at once; ask for less at a time";
+    let said = "-ERR the result exceeds this group's response size limit; request less at a time";
     assert_eq!(client.call(&["MGET", "a", "b", "c"]), said);
     assert_eq!(client.call(&["GETSET", "a", "w"]), said, "a write returns less, and was not executed");
     assert_eq!(client.call(&["STRLEN", "a"]), format!(":{}", value.len()));

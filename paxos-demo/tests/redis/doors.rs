@@ -164,8 +164,8 @@ fn who_runs_a_server_says_how_much_of_it_clients_may_take() {
     assert_eq!(Redis::connect(server.address()).reply(), "-ERR max number of clients reached");
     let [client, _] = &mut clients;
     let refused = client.call(&["SET", "k", &"v".repeat(101)]);
-    assert!(refused.contains("an argument has at most 100 bytes here"), "{refused}");
+    assert!(refused.contains("the limits are 100 bytes per argument"), "{refused}");
     client.send(format!("SET k {}\r\n", "v".repeat(101)).as_bytes());
-    assert!(client.reply().contains("an argument has at most 100 bytes here"));
+    assert!(client.reply().contains("the limits are 100 bytes per argument"));
     assert_eq!(client.call(&["STRLEN", "k"]), ":100", "the connection goes on");
 }

@@ -156,7 +156,9 @@ fn transact(redis: &mut Connection) -> (Transaction, Option<Vec<Option<i64>>>) {
         }
     };
     match answers {
-        Err(error) if error.to_string().contains("all the time; nothing was applied") => (transaction, None),
+        Err(error) if error.to_string().contains("concurrent writes to these keys; nothing was applied") => {
+            (transaction, None)
+        }
         answers => (transaction, answers.unwrap()),
     }
 }

@@ -79,7 +79,7 @@ fn monitors_find_their_sections() {
     {
         assert!(client.call(&["INFO", section]).contains(line), "{section}");
     }
-    assert!(client.call(&["SETBIT", "k", "1", "1"]).contains("bitmaps are not offered"));
+    assert!(client.call(&["SETBIT", "k", "1", "1"]).contains("bitmaps are not supported"));
     assert_eq!(client.call(&["CONFIG", "HELP"]), "*4");
 }
 

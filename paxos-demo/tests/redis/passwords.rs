@@ -94,7 +94,7 @@ fn nobody_goes_round_the_passwords_over_udp() {
         replica.extend(["--resp", "127.0.0.1:0", "--resp-passwords", "passwords"]);
         let refused = common::run(&replica);
         let said = common::stderr(&refused);
-        assert!(!refused.status.success() && said.contains(".1:7100 over UDP would need nothing"), "{said}");
+        assert!(!refused.status.success() && said.contains(".1:7100 would be unauthenticated"), "{said}");
     }
 }
 

@@ -107,7 +107,7 @@ fn what_is_said_of_watch_is_what_redis_says() {
     }
     let keys: Vec<String> = (0..5000).map(|n| n.to_string()).collect();
     let many: Vec<&str> = std::iter::once("WATCH").chain(keys.iter().map(String::as_str)).collect();
-    assert_eq!(client.call(&many), "-ERR a connection watches at most 4096 keys here");
+    assert_eq!(client.call(&many), "-ERR a connection can watch at most 4096 keys");
     assert_eq!(client.call(&["UNWATCH"]), "+OK");
     assert_eq!(client.call(&many[..4097]), "+OK");
     assert_eq!(exec(&mut client), "*1");

@@ -369,6 +369,6 @@ mod tests {
         assert!(check_backend(BackendChoice::Udp, &statuses).is_ok());
         assert!(check_backend(BackendChoice::Auto, &statuses).is_ok());
         let error = check_backend(BackendChoice::Ebpf, &statuses).unwrap_err().to_string();
-        assert!(error.contains("ebpf backend was asked for") && error.contains("runs udp"), "{error}");
+        assert!(error.contains("ebpf backend was requested") && error.contains("runs udp"), "{error}");
     }
 }

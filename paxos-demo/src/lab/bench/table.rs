@@ -262,7 +262,7 @@ mod tests {
         };
         let usual = head(&report());
         assert!(usual.iter().any(|name| name == "in user space"), "{usual:?}");
-        for name in ["keys", "durability", "log slots", "x without keys", "x in memory"] {
+        for name in ["keys", "durability", "log slots", "vs no auth", "vs memory"] {
             assert!(!usual.iter().any(|shown| shown == name), "{name}");
         }
         let mut on_disk = run("ebpf", 0, 5_000.0);
@@ -272,7 +272,7 @@ mod tests {
         let Report { host, runs, .. } = report();
         let report = Report::new(host, [runs, vec![on_disk, small]].concat());
         let unusual = head(&report);
-        for name in ["durability", "log slots", "x in memory"] {
+        for name in ["durability", "log slots", "vs memory"] {
             assert!(unusual.iter().any(|shown| shown == name), "{name}");
         }
         let text = comparison(&report).to_string();

@@ -79,9 +79,9 @@ mod tests {
     fn a_run_that_answers_nothing_is_a_failure() {
         let mut runs = vec![run("udp", 0, 100.0), run("ebpf", 0, 0.0)];
         let said = |runs: &[_]| fault(&Report::new(host(), runs.to_vec()), 500);
-        assert!(said(&runs).unwrap().contains("ebpf answered nothing"));
+        assert!(said(&runs).unwrap().contains("ebpf completed no request"));
         assert_eq!(said(&runs[..1]), None);
         runs[0].errors = 3;
-        assert!(said(&runs).unwrap().contains("3 of 500 answers"));
+        assert!(said(&runs).unwrap().contains("3 of 500 responses"));
     }
 }

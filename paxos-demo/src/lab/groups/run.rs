@@ -269,7 +269,10 @@ mod tests {
     fn whatever_is_wrong_with_a_group_is_said_of_it() {
         assert_eq!(wrong(|_, _, _| ()), (vec![], 0));
         let one = |text: &str, errors| (vec![text.to_owned()], errors);
-        assert_eq!(wrong(|of, _, _| of[1] = outcome(0)), one("group 2: no answer in the window", 1));
+        assert_eq!(
+            wrong(|of, _, _| of[1] = outcome(0)),
+            one("group 2: no response in the measurement window", 1)
+        );
         let several = |of: &mut [Outcome]| {
             of[0].errors = 3;
             of[0].error_samples.push("no answer".to_owned());

@@ -108,7 +108,7 @@ mod tests {
 
         let end = Holding { descriptors: 31, ..flat() };
         let found = judge(1, &series(8, |_| flat()), &end);
-        assert_eq!(found, ["replica 1: descriptors grew from 30 after the warm-up to 31 in the end"]);
+        assert_eq!(found, ["replica 1: descriptors grew from 30 after the warm-up to 31 at the end"]);
         for (end, word) in [
             (Holding { threads: 4, ..flat() }, "threads"),
             (Holding { maps: [1].into(), ..flat() }, "BPF maps"),

@@ -334,7 +334,7 @@ mod tests {
     fn an_answer_of_the_wrong_kind_is_a_complaint() {
         let mut session = Model::new(7, 8);
         session.next(&mut Vec::new());
-        assert!(session.check(&[]).unwrap_err().contains("unreadable"));
+        assert!(session.check(&[]).unwrap_err().contains("malformed response"));
         assert!(session.check(&[0]).unwrap_err().contains("expected done"));
         assert!(session.check(&[1]).is_ok());
     }

@@ -204,7 +204,7 @@ mod tests {
         }
         for (source, said) in [
             ("(function() local t = {} t[1] = t return t end)()", "excessive depth"),
-            ("(function() local t = {} for _ = 1, 60 do t = {t, t} end return t end)()", "at most"),
+            ("(function() local t = {} for _ = 1, 60 do t = {t, t} end return t end)()", "is limited to"),
             ("{[100000000] = 1}", "sparse"),
             ("{print}", "type not supported"),
             ("{0 / 0}", "NaN"),

@@ -124,7 +124,7 @@ fn an_error_ends_a_script_that_does_not_catch_it() {
     assert_eq!(reply(&format!("{first} return redis.pcall('incr', 'k').err")), error);
     assert_eq!(reply(&format!("{first} return select(2, pcall(redis.call, 'incr', 'k'))")), error);
     for (source, said) in [
-        ("redis.call('lpush', 'k', 1)", "lists are not offered"),
+        ("redis.call('lpush', 'k', 1)", "lists are not supported"),
         ("redis.call('get')", "Wrong number of args"),
         ("redis.call('multi')", "not allowed from script"),
         ("redis.call('get', {})", "must be strings or integers"),
@@ -139,7 +139,7 @@ fn an_error_ends_a_script_that_does_not_catch_it() {
         ("return ('a'):rep(300000):find(('a?'):rep(300000))", "pattern too complex"),
         ("return {unpack({1}, 0, 2 ^ 31 - 1)}", "out of bounds"),
         ("return {unpack({1}, -2 ^ 31, 1)}", "out of bounds"),
-        ("assert(loadstring((' '):rep(200000)))", "a script has at most"),
+        ("assert(loadstring((' '):rep(200000)))", "a script is limited to"),
         ("table.insert({}, -2 ^ 31, 1)", "out of bounds"),
         ("assert(loadstring(string.dump(function() end)))", "binary chunk"),
     ] {

@@ -94,7 +94,7 @@ fn a_failure_says_where_the_history_ends_to_make_sense() {
     assert_eq!(failure.key, "\"b\"");
     let text = failure.to_string();
     for part in [
-        "1 of 5 answers",
+        "1 of 5 responses",
         "state is Some(1)",
         "[2..3] Set(2) = Done",
         "needed by\n    [6..7] Get = Number(1)",

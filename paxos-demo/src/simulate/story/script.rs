@@ -351,14 +351,14 @@ mod tests {
     fn what_says_nothing_is_an_error_with_its_line() {
         assert_eq!(error("plant: B1\n\ndance 1"), "line 3: unknown line `dance 1`");
         assert_eq!(error("plant: Z9"), "line 1: unknown planted bug `Z9`; `--plant list` names them");
-        assert_eq!(error("plant: B1\nexpect 3 leads"), "line 2: `3` is no replica; there are 3");
+        assert_eq!(error("plant: B1\nexpect 3 leads"), "line 2: `3` is not a replica; there are 3");
         assert_eq!(error("plant: B1\nexpect a open"), "line 2: `a` has not been proposed");
-        assert_eq!(error("plant: B1\ndrop 0 -> 1 Prepar"), "line 2: `Prepar` is no kind of packet");
+        assert_eq!(error("plant: B1\ndrop 0 -> 1 Prepar"), "line 2: `Prepar` is not a packet kind");
         assert_eq!(
             error("propose 0 a\nexpect a open"),
-            "line 2: no `plant:` line names what spoils this story"
+            "line 2: no `plant:` line names the bug that this scenario detects"
         );
-        assert_eq!(error("plant: B1\ntick 1"), "line 2: a story expects something");
-        assert_eq!(error("tick 1\nplant: B1"), "line 2: this belongs before the story");
+        assert_eq!(error("plant: B1\ntick 1"), "line 2: a scenario needs at least one expectation");
+        assert_eq!(error("tick 1\nplant: B1"), "line 2: settings must precede the scenario's steps");
     }
 }

@@ -274,7 +274,7 @@ fn a_group_goes_to_other_devices(backend: BackendChoice) {
         let check = check.arg(program()).arg("check").arg(cluster.config_path()).output().unwrap();
         let by = if id == (leader + 1) % MEMBERS { "eth0" } else { "upper" };
         let said = String::from_utf8_lossy(&check.stdout);
-        assert!(said.contains(&format!("this host's, by {by} (MTU")), "{said}");
+        assert!(said.contains(&format!("local, on {by} (MTU")), "{said}");
         under_load(cluster.client().unwrap(), || come_back(&mut cluster, id));
     }
     let acks = work(&cluster, &mut client, 30);

@@ -118,13 +118,13 @@ fn reports_of_several_series_are_refused() {
         ("network", |report| report.host.fabric = "loopback".into()),
         ("commit", |report| report.host.commit = "d".into()),
         ("hook", |report| report.host.hook = "xdp".into()),
-        ("length of the runs differs (5.0 s, 0.5 s)", |report| {
+        ("run duration differs (5.0 s, 0.5 s)", |report| {
             report.runs.iter_mut().for_each(|run| run.seconds = 0.5);
         }),
     ];
     for (what, change) in cases {
         let text = said(change).unwrap_err();
-        assert!(text.contains(what) && text.contains("cannot be drawn together"), "{text}");
+        assert!(text.contains(what) && text.contains("cannot be plotted together"), "{text}");
     }
     // One between them that agrees with both hides nothing.
     let between =
@@ -136,7 +136,7 @@ fn reports_of_several_series_are_refused() {
         |report| report.runs.iter_mut().for_each(|run| run.seconds = 5.2),
         |report| report.runs.iter_mut().for_each(|run| run.seconds = 5.4),
     ]);
-    assert!(text.contains("the length of the runs differs (5.0 s, 5.4 s)"), "{text}");
+    assert!(text.contains("the run duration differs (5.0 s, 5.4 s)"), "{text}");
 }
 
 #[test]
@@ -170,7 +170,7 @@ fn a_curve_ends_where_not_everything_was_answered() {
     let (_, svg) = drawn(runs).swap_remove(0);
     assert_eq!(svg.matches("udp: below 98 % at the lowest rate").count(), 1, "{svg}");
     assert!(!svg.contains("udp p50") && !svg.contains("ebpf: below"), "{svg}");
-    assert!(svg.contains("curves end where less than 98 % was answered"), "{svg}");
+    assert!(svg.contains("curves end where less than 98% of requests completed"), "{svg}");
 }
 
 #[test]
@@ -256,6 +256,6 @@ fn promises_are_those_of_the_report_with_the_most_bars_and_the_first_of_equals()
 #[test]
 fn slots_are_shown_with_the_window_that_they_allow() {
     let (_, svg) = drawn(varied(|run, step| run.setting.log_slots = 1024 << step)).swap_remove(0);
-    assert!(svg.contains("quorum window: 4096, or as many as slots"), "{svg}");
+    assert!(svg.contains("quorum window: min(4096, slots)"), "{svg}");
     assert!(LOG_SLOTS.note.contains(&QUORUM_WINDOW_DEFAULT.to_string()));
 }

@@ -123,7 +123,7 @@ mod tests {
             asker.tell(&News::Progress("one\ntwo".into())).unwrap();
             drop(asker);
             let (shown, outcome) = answer.join().unwrap();
-            assert_eq!((shown.as_str(), outcome), ("one\ntwo", Err("the cluster has ended".into())));
+            assert_eq!((shown.as_str(), outcome), ("one\ntwo", Err("the cluster has exited".into())));
         });
         drop(requests);
         assert_eq!(fs::read_dir(&dir).unwrap().count(), 0);

@@ -51,11 +51,11 @@ fn only_what_ran_together_is_joined() {
     let one = part("a", 10_000, &some);
     assert!(LoadReport::join(&[one.clone(), part("b", 10_400, &some)]).is_ok());
     let text = refused(&[one.clone(), part("b", 12_000, &some)]);
-    assert!(text.contains("3.0 of 5.0 s are common") && text.contains("--start-at"), "{text}");
+    assert!(text.contains("3.0 of 5.0 s overlap") && text.contains("--start-at"), "{text}");
     assert!(refused(&[one.clone(), part("b", 90_000, &some)]).contains("0.0 of 5.0 s"));
     // A result that was written beside its parts is none of them.
     let joined = LoadReport::join(&[one.clone(), part("b", 10_000, &some)]).unwrap();
-    assert!(refused(&[one.clone(), joined]).contains("in another of these reports"));
+    assert!(refused(&[one.clone(), joined]).contains("already included in another report"));
     let mut larger = part("b", 10_000, &some);
     larger.report.runs[0].setting.payload_bytes = 1000;
     assert!(refused(&[one.clone(), larger]).contains("more than clients and rate"));
