@@ -198,9 +198,12 @@ mod tests {
         for (status, last_op) in group.iter_mut().flatten().zip([59_000, 60_090, 90]) {
             (status.replica.last_op.0, status.replica.commit.0) = (last_op, last_op);
         }
-        assert_eq!(in_words(&group, &[0, 1, 2]), "3 of 3, serving, no fast path; replica 2 lacks 60000 ops");
+        assert_eq!(
+            in_words(&group, &[0, 1, 2]),
+            "3 of 3, serving, no fast path; replica 2 lags by 60000 ops"
+        );
         group[1] = None;
-        assert!(in_words(&group, &[0, 1, 2]).ends_with("; replica 2 lacks 58910 ops"));
+        assert!(in_words(&group, &[0, 1, 2]).ends_with("; replica 2 lags by 58910 ops"));
     }
 
     #[test]

@@ -163,7 +163,7 @@ fn who_was_off_finds_a_leader_of_which_it_never_heard() {
     site.stop(2);
     let written = site.under_writes(|site| {
         for (old, new) in [(0, 3), (1, 4)] {
-            site.member(&format!("add {new} {} --no-vote", site.address(new))).unwrap();
+            site.member(&format!("add {new} {} --learner", site.address(new))).unwrap();
             site.start(new, new, "--bootstrap");
             wait_for("its vote", || site.member(&format!("replace {old} {new}")).ok());
         }

@@ -88,7 +88,7 @@ fn redis_cli_knows_every_command() {
         ("INCRBYFLOAT city 1", "ERR value is not a valid float"),
         ("MEMORY USAGE f", "134"),
         ("MEMORY USAGE none", ""),
-        ("MEMORY DOCTOR", "ERR MEMORY supports only USAGE here"),
+        ("MEMORY DOCTOR", "ERR MEMORY supports only USAGE"),
         ("DEL f", "1"),
         ("CONFIG GET save", "save"),
         ("CONFIG GET appendonly", "appendonly\nno"),

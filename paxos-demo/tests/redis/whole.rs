@@ -16,7 +16,7 @@ fn what_is_too_long_leaves_its_neighbours_alone() {
         client.send(&[request(&[b"INCR", b"c"]), request(excessive), request(&[b"GET", b"c"])].concat());
         assert_eq!(client.reply(), format!(":{n}"));
         let refused = client.reply();
-        assert!(refused.starts_with("-ERR too long request") && refused.contains("1048576"), "{refused}");
+        assert!(refused.starts_with("-ERR request too large") && refused.contains("1048576"), "{refused}");
         assert_eq!(client.reply(), n.to_string());
     }
     assert_eq!(client.call(&["EXISTS", "big"]), ":0");

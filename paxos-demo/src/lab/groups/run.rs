@@ -284,7 +284,7 @@ mod tests {
         };
         assert_eq!(
             wrong(|_, _, of| heard(&mut of[1][0])),
-            one("group 2: heard 4 packets of another group", 4)
+            one("group 2: received 4 packets of another group", 4)
         );
     }
 

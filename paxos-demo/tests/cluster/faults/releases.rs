@@ -167,7 +167,7 @@ fn watch_waits_for_everybody(durability: Durability, backend: BackendChoice) {
         replace(&mut site, id, &new);
         if id != 1 {
             let (reply, _) = watch(&site, id);
-            assert!(reply.starts_with("-ERR this needs every replica"), "{reply}");
+            assert!(reply.starts_with("-ERR this command requires that every replica"), "{reply}");
         }
     }
     let mut client = common::wait_for("a watched key", || {

@@ -191,10 +191,10 @@ fn promises_are_shown_beside_the_same_without() {
     let (udp, ebpf) = (0, 1);
     let expected = [
         ("udp", udp),
-        ("udp\n+ keys", udp),
+        ("udp\n+ auth", udp),
         ("ebpf", ebpf),
         ("ebpf\n+ disk", ebpf),
-        ("ebpf\n+ disk\n+ keys", ebpf),
+        ("ebpf\n+ disk\n+ auth", ebpf),
     ];
     assert_eq!(bars, expected);
     assert_eq!(promises::draw(&runs[..3]), None);
