@@ -66,7 +66,9 @@ impl<'a> PendingBackup<'a> {
         if self.target.is_file()
             && File::open(self.target).and_then(Contents::of).is_ok_and(|old| old != contents)
         {
-            return Err(io::Error::other("it holds a backup of another state machine: name another file"));
+            return Err(io::Error::other(
+                "it holds a backup of a state machine other than this group's: name another file",
+            ));
         }
         fs::rename(&self.path, self.target)?;
         let parent = self.target.parent().filter(|parent| !parent.as_os_str().is_empty());

@@ -121,7 +121,7 @@ pub(super) fn load(file: &Path) -> Result<Service<KvStore>, RestoreError> {
     if is_intact && matches!(Contents::of(io::Cursor::new(&bytes)), Ok(Contents::Application)) {
         return Err(refusal(
             &format!("restore {}", file.display()),
-            "it belongs to another state machine than the store of this release. Keep the group's data directories: with durability \
+            "it belongs to a state machine other than the store of this release. Keep the group's data directories: with durability \
              `process` or `disk`, `paxos-demo recover` restarts it in place",
         ));
     }
@@ -208,7 +208,7 @@ fn keys_of(client: &RawClient) -> Result<i64, RestoreError> {
             let keys = sizes.iter().flatten().filter_map(|size| size.first_chunk());
             Ok(keys.map(|keys| i64::from_le_bytes(*keys)).sum())
         }
-        _ => Err(refusal("restore into this group", "it runs another state machine than the store")),
+        _ => Err(refusal("restore into this group", "it runs a state machine other than the store")),
     }
 }
 

@@ -139,7 +139,7 @@ fn what_one_disk_holds_is_rescued() {
     let half = temp.path().join("half.backup");
     let output = run("backup", &old, &["--from", "2", "--data-dir", damaged.to_str().unwrap()], &half);
     assert!(done(&output).contains("from replica 2"));
-    assert!(String::from_utf8_lossy(&output.stderr).contains("nothing of what came later"));
+    assert!(String::from_utf8_lossy(&output.stderr).contains("the log is readable only up to op"));
     let [all, half] = [&file, &half].map(|file| std::fs::metadata(file).unwrap().len());
     assert!(half > all / 4 && half < all, "{half} of {all} bytes");
 

@@ -130,7 +130,7 @@ fn two_that_were_wiped_begin_no_empty_group() {
     });
     wait_for("the reason", || {
         let said = std::fs::read_to_string(data.join("said-0")).unwrap();
-        said.contains("a new group begins once all its members are there").then_some(())
+        said.contains("a new group needs all its voters to start").then_some(())
     });
     let answer = Client::open(group.clone()).unwrap().get(b"k");
     assert!(answer.is_err(), "two that lost their memory answer {answer:?}");
@@ -174,7 +174,7 @@ fn a_directory_of_an_earlier_founding_ends_no_group() {
     let mut third = ByHand::start(data, 2, &[]);
     wait_for("the end of the third", || third.has_ended().then_some(()));
     let said = std::fs::read_to_string(data.join("said-2")).unwrap();
-    assert!(said.contains("of another founding of this group"), "{said}");
+    assert!(said.contains("has a different cluster ID"), "{said}");
     assert_eq!(client.get(b"k").unwrap().as_deref(), Some(&b"new"[..]));
 
     // It does what it was told, and is needed at once.

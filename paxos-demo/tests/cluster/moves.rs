@@ -129,7 +129,7 @@ fn hosts_that_are_named_are_waited_for_and_followed() {
 
     are_at(&places[..2]);
     let first = [0, 1].map(|id| start(id, &["--bootstrap"]));
-    hear(0, "no address of 'db2.test:");
+    hear(0, "cannot resolve 'db2.test:");
     are_at(&places[..3]);
     let third = start(2, &["--bootstrap"]);
     wait_for("the group", || status().then_some(()));
@@ -140,12 +140,12 @@ fn hosts_that_are_named_are_waited_for_and_followed() {
     are_at(&[one, two, other]);
     let third = start(2, &[]);
     hear(0, &format!("replica 2 is at {other}"));
-    hear(2, "has everything again");
+    hear(2, "has caught up to op");
     // Its name is gone when it starts again, and it knows all the same where it was.
     drop(third);
     are_at(&[one, two]);
     let _third = start(2, &[]);
-    hear(2, "has everything again");
+    hear(2, "has caught up to op");
     assert!(run("get", &["client", "get", "key"]).0.wait().unwrap().success(), "two of three are known");
     drop(first);
 }
@@ -165,7 +165,7 @@ fn the_log_level_changes_while_it_runs() {
     wait_for("the other bound", || bound().filter(|bytes| *bytes == 5_000_000));
     read_again("log_level = 'loud'");
     wait_for("a warning", || log().contains("unknown variant `loud`").then_some(()));
-    assert!(!log().contains("was read again"), "{}", log());
+    assert!(!log().contains("reloaded cluster.toml"), "{}", log());
     read_again("");
-    wait_for("news", || log().contains("was read again: log_level = \"info\"").then_some(()));
+    wait_for("news", || log().contains("reloaded cluster.toml: log_level = \"info\"").then_some(()));
 }

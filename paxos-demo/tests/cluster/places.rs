@@ -126,7 +126,7 @@ fn a_whole_group_moves_while_it_serves() {
         (format!("move 3 {}", site.address(3)), "there is no replica 3"),
         (format!("add 4 {}", site.address(3)), "add a new member as replica 3"),
         (format!("add 1 {}", site.address(3)), "member move"),
-        ("add 3 [fd76::9]:7100".into(), "same kind"),
+        ("add 3 [fd76::9]:7100".into(), "same family and scope"),
     ] {
         let refused = site.member(&wrong).unwrap_err();
         assert!(refused.contains(said), "{wrong}: {refused}");

@@ -120,7 +120,7 @@ fn a_client_reads_its_writes_and_a_dead_group_is_an_error() {
     (0..3).for_each(|id| cluster.kill(id).unwrap());
     let output = client(&["put", "k", "w"]);
     assert_eq!(output.status.code(), Some(1));
-    assert!(stderr(&output).contains("may have been applied or not"), "{}", stderr(&output));
+    assert!(stderr(&output).contains("may or may not have been applied"), "{}", stderr(&output));
     let output = client(&["get", "k"]);
     assert_eq!(output.status.code(), Some(1));
     assert!(stderr(&output).contains("nothing was applied"), "{}", stderr(&output));

@@ -168,6 +168,6 @@ fn a_state_is_paced_by_an_fq_that_is_there() {
     let log = |id| {
         std::fs::read_to_string(cluster.config_path().with_file_name(format!("replica-{id}.log"))).unwrap()
     };
-    assert_eq!((0..MEMBERS).any(|id| log(id).contains("paced by the device's fq")), has_fq);
+    assert_eq!((0..MEMBERS).any(|id| log(id).contains("paced by the interface's fq")), has_fq);
     println!("fq: {has_fq}");
 }

@@ -136,7 +136,7 @@ fn a_request_that_no_leader_answers_is_unknown() {
     cluster.kill(0).unwrap();
     cluster.kill(2).unwrap();
     let reply = client.call(&["SET", "k", "w"]);
-    assert!(reply.starts_with("-UNKNOWN ") && reply.contains("may have been applied"), "{reply}");
+    assert!(reply.starts_with("-UNKNOWN ") && reply.contains("may or may not have been applied"), "{reply}");
     // Whoever only looks whether it is well learns it at once.
     assert!(client.call(&["PING"]).starts_with("-MASTERDOWN "));
     assert_eq!(client.call(&["ROLE"]), "*5");

@@ -275,7 +275,7 @@ fn a_group_that_is_silent_is_counted_and_ends() {
     let client = UdpSocket::bind("127.0.0.1:0").unwrap();
     let outcome = run(client, &group, Load::closed(2, 8), &control).unwrap();
     assert!(outcome.errors >= 2);
-    assert!(outcome.error_samples[0].contains("may have been applied or not"));
+    assert!(outcome.error_samples[0].contains("may or may not have been applied"));
     replica.stop();
 }
 

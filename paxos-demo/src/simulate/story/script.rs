@@ -350,7 +350,7 @@ mod tests {
     #[test]
     fn what_says_nothing_is_an_error_with_its_line() {
         assert_eq!(error("plant: B1\n\ndance 1"), "line 3: unknown line `dance 1`");
-        assert_eq!(error("plant: Z9"), "line 1: unknown planted bug `Z9`; `--plant list` names them");
+        assert_eq!(error("plant: Z9"), "line 1: unknown planted bug `Z9`; `--plant list` lists them");
         assert_eq!(error("plant: B1\nexpect 3 leads"), "line 2: `3` is not a replica; there are 3");
         assert_eq!(error("plant: B1\nexpect a open"), "line 2: `a` has not been proposed");
         assert_eq!(error("plant: B1\ndrop 0 -> 1 Prepar"), "line 2: `Prepar` is not a packet kind");

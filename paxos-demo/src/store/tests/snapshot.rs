@@ -151,7 +151,7 @@ fn a_command_in_parts_survives_a_snapshot() {
         let mut bent = bytes.to_vec();
         bent[at] = value;
         seal(&mut bent);
-        assert_eq!(error(&bent), SnapshotError::Inconsistent("a command in parts that cannot be"));
+        assert_eq!(error(&bent), SnapshotError::Inconsistent("invalid fragmented command"));
     }
     let (mut restored, _) = Service::restore(&bytes, SESSIONS).unwrap();
     assert_eq!(restored.snapshot(OpNumber(1)).encode(), bytes);

@@ -31,7 +31,7 @@ fn a_group_with_keys_by_half_says_so() {
     let config = dir.path().join("cluster.toml");
     std::fs::write(&config, without).unwrap();
     let third = replica(&config, &dir.path().join("log"));
-    let words = "one of us has a key, the other has none";
+    let words = "only one side has a key";
     wait_for("a warning of the others", || cluster.log_tail(0).filter(|log| log.contains(words)));
     wait_for("its own warning", || Some(third.log_tail()).filter(|log| log.contains(words)));
     // Its clients need no key, but must know that there is one.
@@ -79,7 +79,7 @@ fn a_key_file_is_made_and_changed_by_commands() {
     }
     let output = key(&["drop", "2"]);
     assert_eq!(output.status.code(), Some(1));
-    assert!(String::from_utf8(output.stderr).unwrap().contains("send with another one first"));
+    assert!(String::from_utf8(output.stderr).unwrap().contains("switch to another key first"));
 }
 
 /// What is stored is not tied to the keys: a group gets them, and loses them, by being stopped as a whole.

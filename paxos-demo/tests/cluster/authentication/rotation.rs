@@ -79,7 +79,7 @@ fn with_a_bad_file(backend: BackendChoice) {
             site.hang_up(id);
             let told = || site.cluster.log_tail(id).filter(|log| log.contains(words));
             let log = crate::common::wait_for("the reason", told);
-            assert!(log.contains("stay as they were: accepts 1, sends with 1"), "{log}");
+            assert!(log.contains("are unchanged: accepts 1, sends with 1"), "{log}");
             assert!(!log.contains(&secret[..30]), "{log}");
         }
         writers.go_on(BETWEEN);

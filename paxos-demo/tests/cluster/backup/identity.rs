@@ -65,11 +65,11 @@ fn the_store_refuses_the_directory_of_an_application() {
         }
         for command in ["backup", "adopt --into new.toml"] {
             let error = refused(&run(temp.path(), &format!("{command} --from 0 --data-dir data out")));
-            assert!(error.contains("another state machine") && error.contains("recover"), "{error}");
+            assert!(error.contains("a state machine other than") && error.contains("recover"), "{error}");
             assert!(!temp.path().join("out").exists() && !temp.path().join("new.toml").exists());
         }
         let error = start_store(&group, &data).unwrap_err().to_string();
-        assert!(error.contains("another state machine"), "{error}");
+        assert!(error.contains("a state machine other than"), "{error}");
         assert_eq!(data.join("machine.json").exists(), is_recorded);
     }
     assert_eq!(start_app(&group, &data).unwrap().read(0).wait(), Ok(7));
@@ -84,16 +84,16 @@ fn backups_and_directories_of_the_store_stay_apart_from_an_application() {
     start_store(&group, &data).unwrap().write(set).wait().unwrap();
     assert!(start_app(&group, &data).is_err());
     std::fs::remove_file(data.join("machine.json")).unwrap();
-    assert!(start_app(&group, &data).unwrap_err().to_string().contains("another state machine"));
+    assert!(start_app(&group, &data).unwrap_err().to_string().contains("a state machine other than"));
     done(&run(temp.path(), "backup --from 0 --data-dir store store.backup"));
     assert!(!data.join("machine.json").exists(), "a backup records nothing in the directory");
 
     let app = start_app(&group, &temp.path().join("app")).unwrap();
     assert_eq!(app.write(1).wait(), Ok(1));
     assert!(done(&run(temp.path(), "backup app.backup")).contains("the state of an application"));
-    assert!(refused(&run(temp.path(), "restore app.backup")).contains("another state machine"));
-    assert!(refused(&run(temp.path(), "restore store.backup")).contains("another state machine"));
+    assert!(refused(&run(temp.path(), "restore app.backup")).contains("a state machine other than"));
+    assert!(refused(&run(temp.path(), "restore store.backup")).contains("a state machine other than"));
     let before = std::fs::read(temp.path().join("store.backup")).unwrap();
-    assert!(refused(&run(temp.path(), "backup store.backup")).contains("another state machine"));
+    assert!(refused(&run(temp.path(), "backup store.backup")).contains("a state machine other than"));
     assert_eq!(std::fs::read(temp.path().join("store.backup")).unwrap(), before);
 }

@@ -45,7 +45,7 @@ fn members_take_them_or_leave_them(backend: BackendChoice) {
     });
     wait_for("one op a value", || (write_long(&cluster, 1).0 == 1).then_some(()));
     let first = leader(&cluster);
-    hear(&cluster, first, "Prepares are jumbo frames, with up to 8848 bytes");
+    hear(&cluster, first, "Prepares use jumbo frames, with up to 8848 bytes");
 
     // One goes back to plain frames. It misses long batches meanwhile, and gets them as they are.
     let (plain, path) = ((first + 1) % MEMBERS, cluster.config_path());
@@ -56,7 +56,7 @@ fn members_take_them_or_leave_them(backend: BackendChoice) {
     cluster.restart(plain).unwrap();
     cluster.await_ready(PATIENCE, &Stop::default()).unwrap();
     assert!(write_long(&cluster, 2).0 >= 6);
-    hear(&cluster, first, "Prepares are plain frames until every member");
+    hear(&cluster, first, "Prepares use standard frames until every member");
 
     std::fs::write(&path, text).unwrap();
     for id in [plain, first] {
@@ -83,7 +83,7 @@ fn a_switch_swallows_them(backend: BackendChoice) {
     holds("1500");
     assert!(write_long(&cluster, 2).0 >= 6);
     let logs = || (0..MEMBERS).map(|id| cluster.config_path().with_file_name(format!("replica-{id}.log")));
-    let advice = "does every switch between them hold jumbo frames?";
+    let advice = "Check that every switch supports jumbo frames";
     assert!(logs().any(|log| std::fs::read_to_string(log).unwrap().contains(advice)));
     holds("9000");
     await_jumbo_frames(&cluster, backend);

@@ -58,7 +58,7 @@ fn a_member_that_cannot_be_reached(backend: BackendChoice) {
         hear(&cluster, leader, &format!("replica {cut} does not answer"));
         hear(&cluster, leader, &cluster.config().replicas[cut].to_string());
         ip(&cluster, cut, "link set eth0 up");
-        hear(&cluster, leader, &format!("replica {cut} answers again"));
+        hear(&cluster, leader, &format!("replica {cut} is reachable again"));
     });
     let acks = work(&cluster, &mut cluster.client().unwrap(), 1);
     assert!(backend == BackendChoice::Udp || is_each(acks), "{acks} acks");
@@ -85,11 +85,15 @@ fn a_closed_port_is_named(backend: BackendChoice) {
         hear(&cluster, leader, &format!("replica {closed} does not answer"));
         cluster.kill(closed).unwrap();
         cluster.restart(closed).unwrap();
-        hear(&cluster, closed, "does not answer: is it running, and do firewalls let UDP pass both ways");
         hear(
             &cluster,
             closed,
-            &format!("They are {own} here and {} there", cluster.config().replicas[leader]),
+            "does not answer: check that it is running, that firewalls allow UDP in both directions",
+        );
+        hear(
+            &cluster,
+            closed,
+            &format!("Local address {own}, remote address {}", cluster.config().replicas[leader]),
         );
         nft(&cluster, closed, "delete table inet t");
         cluster.await_ready(PATIENCE, &Stop::default()).unwrap_or_else(|error| panic!("{error}"));
@@ -130,21 +134,21 @@ fn a_fast_path_that_somebody_takes_away_is_missed() {
     under_load(load, || {
         tc(&["filter", "add", "dev", "eth0", "ingress", "pref", "1", "bpf", "da", "bytecode", "1,6 0 0 0"]);
         let reason = until(true);
-        assert!(reason.contains("another program in front of it ends the line"), "{reason}");
+        assert!(reason.contains("an earlier program ends the TC chain"), "{reason}");
         tc(&["filter", "del", "dev", "eth0", "ingress", "pref", "1"]);
         until(false);
-        hear(&cluster, robbed, "the kernel's fast path is in use again");
+        hear(&cluster, robbed, "the kernel fast path is in use again");
 
         tc(&["qdisc", "del", "dev", "eth0", "clsact"]);
         let reason = until(true);
-        assert!(reason.contains("took the kernel's programs off eth0"), "{reason}");
-        hear(&cluster, robbed, "the kernel's fast path is not in use here");
+        assert!(reason.contains("detached the eBPF programs from eth0"), "{reason}");
+        hear(&cluster, robbed, "the kernel fast path is not in use");
 
         // What a leader misses first is that nobody copies its broadcasts.
         let leader = leader(&cluster);
         let mut tc = cluster.fabric().unwrap().host(leader).netns().command("tc");
         assert!(tc.args(["qdisc", "del", "dev", "eth0", "clsact"]).status().unwrap().success());
-        hear(&cluster, leader, "took the kernel's programs off eth0");
+        hear(&cluster, leader, "detached the eBPF programs from eth0");
     });
     work(&cluster, &mut client, 1);
 }
@@ -173,7 +177,7 @@ fn an_interface_can_be_made_again(backend: BackendChoice) {
             work(&cluster, &mut client, 2 + round as u8);
             continue;
         }
-        hear(&cluster, host, "eth0 was removed, or made again");
+        hear(&cluster, host, "eth0 was removed or re-created");
         wait_for("the fast path to be back", || {
             let acks = work(&cluster, &mut client, 2 + round as u8);
             is_each(acks).then_some(())

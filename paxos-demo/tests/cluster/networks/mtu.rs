@@ -51,7 +51,7 @@ fn a_network_that_swallows_long_packets(backend: BackendChoice) {
         holds(&cluster, "1400");
         cluster.kill(follower).unwrap();
         cluster.restart(follower).unwrap();
-        hear(&cluster, follower, "long packets get lost between this replica and replica");
+        hear(&cluster, follower, "large packets are lost between this replica and replica");
         wait_for("its status to say so", || {
             (!statuses(&cluster)[follower].node.narrow.is_empty()).then_some(())
         });
@@ -62,7 +62,7 @@ fn a_network_that_swallows_long_packets(backend: BackendChoice) {
     assert!(backend == BackendChoice::Udp || is_each(acks), "{acks} acks");
     under_load(cluster.client().unwrap(), || {
         holds(&cluster, "1500");
-        hear(&cluster, follower, "long packets get to replica");
+        hear(&cluster, follower, "large packets reach replica");
     });
 }
 

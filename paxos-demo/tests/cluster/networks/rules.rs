@@ -49,13 +49,13 @@ fn a_member_that_an_output_rule_names_gets_nothing(backend: BackendChoice) {
     );
     let before = under_load(cluster.client().unwrap(), || {
         nft(&cluster, leader, &rule);
-        hear(&cluster, leader, &format!("this host sends nothing to replica {shut_out} at {to}"));
+        hear(&cluster, leader, &format!("this host cannot send to replica {shut_out} at {to}"));
         acked()
     });
     assert_eq!(acked(), before, "it heard of what was not for it");
     under_load(cluster.client().unwrap(), || {
         nft(&cluster, leader, "delete table inet t");
-        hear(&cluster, leader, &format!("this host sends to replica {shut_out} again"));
+        hear(&cluster, leader, &format!("this host can send to replica {shut_out} again"));
     });
     let acks = work(&cluster, &mut client, 2);
     assert!(backend == BackendChoice::Udp || is_each(acks), "{acks} acks");
