@@ -1,13 +1,13 @@
-//! Kernel programs of Electrode: the generated libbpf skeletons and the ABI types, nothing else.
+//! Electrode's eBPF programs, as generated libbpf skeletons and ABI types.
 //!
-//! `src/electrode.bpf.c` is where to start reading. `src/faults.bpf.c` belongs to the tests' virtual network.
+//! The entry point is `src/electrode.bpf.c`. `src/faults.bpf.c` injects faults into the tests' virtual network.
 
 #[allow(clippy::all, missing_docs)]
 mod skeleton {
     include!(concat!(env!("OUT_DIR"), "/electrode.skel.rs"));
 }
 
-/// Faults on the cables of a test fabric.
+/// Fault injection on the links of a test fabric.
 #[allow(clippy::all, missing_docs)]
 pub mod faults {
     include!(concat!(env!("OUT_DIR"), "/faults.skel.rs"));

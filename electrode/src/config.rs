@@ -1,4 +1,4 @@
-//! What an endpoint is opened with, and the checks that it passes first.
+//! Endpoint configuration and its validation.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -14,24 +14,24 @@ use crate::types::{ReplicaId, ReplicaSet};
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum UdpSend {
-    /// sendmmsg and recvmmsg: the honest modern baseline.
+    /// Batches datagrams with `sendmmsg` and `recvmmsg`.
     #[default]
     Mmsg,
-    /// A sendto for each peer, a receive for each datagram: the paper's baseline.
+    /// Makes one system call per datagram, as the paper's baseline does.
     Sendto,
     /// One send to an IP multicast group for each broadcast.
     Multicast,
 }
 
-/// Who runs the fast path.
+/// The implementation of the fast path.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Default)]
 pub enum Backend {
-    /// The kernel if it can, else UDP sockets; [`crate::Endpoint::choice`] tells which and why.
+    /// Uses eBPF if available, and UDP sockets otherwise. [`crate::Endpoint::choice`] reports which and why.
     #[default]
     Auto,
-    /// eBPF programs, or an error.
+    /// Requires eBPF: opening the endpoint fails without it.
     Ebpf,
-    /// Sockets.
+    /// Uses UDP sockets only.
     Udp(UdpSend),
 }
 
@@ -118,25 +118,25 @@ pub enum TcMechanism {
     Clsact,
 }
 
-/// The three jobs that the kernel can take over, each on its own.
+/// The three kernel offloads. Each can be enabled independently.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Offloads {
-    /// One send, a copy a peer at TC egress (paper section 4.1).
+    /// The leader sends once, and TC egress makes a copy for each peer (paper section 4.1).
     pub broadcast: bool,
     /// A follower's kernel logs and acknowledges (paper section 4.2).
     pub fast_ack: bool,
-    /// The leader's kernel counts (paper section 4.3).
+    /// The leader's kernel counts acknowledgements (paper section 4.3).
     pub quorum: bool,
 }
 
 impl Offloads {
     /// All three.
     pub const ALL: Self = Self { broadcast: true, fast_ack: true, quorum: true };
-    /// None: the kernel programs pass everything.
+    /// No offloads: the kernel programs pass every packet to the network stack.
     pub const NONE: Self = Self { broadcast: false, fast_ack: false, quorum: false };
 
-    /// Names of those that are on, as `bench --json` writes them.
+    /// Returns the names of the enabled offloads, as `bench --json` prints them.
     pub fn names(self) -> Vec<String> {
         [(self.broadcast, "broadcast"), (self.fast_ack, "fast_ack"), (self.quorum, "quorum")]
             .into_iter()
@@ -179,68 +179,86 @@ impl std::str::FromStr for Offloads {
     }
 }
 
-/// Who acknowledges what a follower has logged.
+/// When a follower acknowledges logged ops.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Default)]
 pub enum Acks {
-    /// Whoever logs, at once: an ack promises memory (mode `memory`, the paper's).
+    /// As soon as they are logged. An ack then guarantees only that the op is in memory, as in the paper.
     #[default]
     OnReceipt,
-    /// The caller, by [`crate::Endpoint::acknowledge`], once it is durable (mode `disk`).
+    /// When the caller has made them durable and calls [`crate::Endpoint::acknowledge`] (durability `disk`).
     ByCaller,
 }
 
-/// One replica of one consensus group behind one UDP address.
+/// The configuration of an [`Endpoint`](crate::Endpoint).
+///
+/// # Examples
+///
+/// ```
+/// use electrode::config::{Acks, EndpointConfig};
+/// use electrode::types::ReplicaId;
+///
+/// let members = (1..=3).map(|host| ([10, 0, 0, host], 7000).into()).collect();
+/// let mut config = EndpointConfig::new(members, ReplicaId(1));
+/// config.acks = Acks::ByCaller; // acknowledge only after an fsync
+/// config.validate()?;
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 #[derive(Clone, Debug)]
 pub struct EndpointConfig {
-    /// Consensus group; members of other groups are not heard.
+    /// The consensus group's number. Packets from other groups are ignored.
     pub group: u32,
     /// Address of every member, by index; at most 32, one address family.
     pub members: Vec<SocketAddr>,
-    /// Which of them this is.
+    /// This endpoint's index in `members`.
     pub me: ReplicaId,
-    /// Hash of what all members must agree on; a different one is not heard (F1).
+    /// A hash of the settings that all members must share. Packets with a different hash are ignored (F1).
     pub config_hash: u64,
-    /// Keys of the group, or none: members are known by their addresses alone. All members must agree whether
-    /// there are keys; [`crate::Endpoint::set_keys`] changes them.
+    /// The group's authentication keys. With `None`, members are identified by source address only. Either
+    /// all members use keys or none does. [`crate::Endpoint::set_keys`] rotates them.
     pub keys: Option<Keys>,
-    /// Keys of which clients need one ([`Keys::for_clients`]); `None`: anybody may ask.
+    /// The keys that clients authenticate with ([`Keys::for_clients`]). With `None`, any client is accepted.
     pub client_keys: Option<Keys>,
-    /// This life of the replica, not zero.
+    /// This replica's incarnation. It must be non-zero and increase at each start.
     pub incarnation: u32,
-    /// The lives of the others that count at first; zero: none until [`crate::Endpoint::expect_incarnation`].
+    /// The incarnation initially expected of every peer. With 0, no peer's acks count until
+    /// [`crate::Endpoint::expect_incarnation`] is called.
     pub peer_incarnation: u32,
-    /// Members may be [added](crate::Endpoint::move_members) later: the kernel programs are made for as many as there can be.
+    /// Allows members to be [added](crate::Endpoint::move_members) later, by sizing the kernel programs for
+    /// the largest group.
     pub may_grow: bool,
-    /// Interface that carries the address; found by itself if not named.
+    /// The network interface to use. With `None`, it is detected from the endpoint's address.
     pub interface: Option<String>,
-    /// Who runs the fast path.
+    /// The implementation of the fast path.
     pub backend: Backend,
-    /// Which jobs the kernel takes.
+    /// The offloads to enable.
     pub offloads: Offloads,
     /// Where the ingress program runs.
     pub hook: Hook,
     /// How TC programs are attached.
     pub tc: TcMechanism,
-    /// Who acknowledges.
+    /// When a follower acknowledges logged ops.
     pub acks: Acks,
     /// Slots of the kernel log, a power of two. The default and the default slot size take 24 MiB.
     pub log_slots: u32,
-    /// Largest payload in bytes, up to what a jumbo frame holds; `None`: what the interface's MTU holds at the opening, 1500 at most.
+    /// The largest payload in bytes, up to the capacity of a jumbo frame. With `None`, it is derived from the
+    /// interface's MTU (capped at 1500) when the endpoint opens.
     pub payload_bytes_max: Option<usize>,
-    /// Room of a slot of the kernel log; `None`: the largest payload. A longer Prepare is logged and acknowledged by the process.
+    /// The payload capacity of a kernel log slot; `None` means the largest payload. User space logs and
+    /// acknowledges longer Prepares.
     pub slot_payload_bytes: Option<usize>,
-    /// Rounds that may be in flight, in ops; a power of two below 2^19.
+    /// The maximum number of ops in flight: a power of two below 2^19.
     pub quorum_window: u32,
-    /// Answers that a leader's kernel can give by itself ([`crate::Endpoint::answers`]): a power of two, of which each takes 1.4 KiB,
-    /// or 0.
+    /// The number of entries in the kernel read cache ([`crate::Endpoint::answers`]): a power of two, or 0 to
+    /// disable it. Each entry takes 1.4 KiB.
+    #[doc(alias = "read_cache_entries")]
     pub answers: u32,
-    /// How long [`crate::Endpoint::wait`] looks before it sleeps, after a poll that brought something. A
-    /// sleeper on an idle CPU takes tens of microseconds to wake; zero never looks.
+    /// How long [`crate::Endpoint::wait`] busy-polls before it sleeps, after a poll that returned events.
+    /// Waking a thread on an idle CPU takes tens of microseconds. Zero disables busy-polling.
     pub busy_poll: Duration,
 }
 
 impl EndpointConfig {
-    /// Member `me` of a group with all three offloads and the backend chosen automatically.
+    /// Creates the configuration of member `me`, with all three offloads and automatic backend selection.
     pub fn new(members: Vec<SocketAddr>, me: ReplicaId) -> Self {
         Self {
             group: 1,
@@ -272,17 +290,21 @@ impl EndpointConfig {
         self.members[self.me.index()]
     }
 
-    /// The configuration hash in every header: the caller's, and whether there are keys.
+    /// Returns the hash sent in every header. It combines `config_hash` with whether keys are in use.
     pub fn wire_hash(&self) -> u64 {
         auth::config_hash(self.config_hash, self.keys.is_some())
     }
 
-    /// Everybody else.
+    /// Returns all members except this one.
     pub fn peers(&self) -> ReplicaSet {
         ReplicaSet::all(self.members.len()).without(self.me)
     }
 
-    /// Refuses what cannot work, and says why.
+    /// Validates the configuration.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Config`] describes the first invalid setting.
     pub fn validate(&self) -> Result<()> {
         let bad = |reason: String| Err(Error::Config(reason));
         let n = self.members.len();
@@ -330,19 +352,23 @@ impl EndpointConfig {
         Ok(())
     }
 
-    /// Payload that an IP packet of `mtu` bytes, 1500 at most, holds behind all headers.
+    /// Returns the payload capacity of an IP packet of `mtu` bytes, with `mtu` capped at 1500.
     pub fn payload_room(&self, mtu: usize) -> usize {
         self.jumbo_room(mtu.min(1500))
     }
 
-    /// The same, up to a jumbo frame.
+    /// Like [`Self::payload_room`], but allows jumbo frames.
     pub fn jumbo_room(&self, mtu: usize) -> usize {
         let ip = if self.members[0].is_ipv4() { 20 } else { 40 };
         mtu.min(abi::JUMBO_MTU).saturating_sub(ip + 8 + abi::HEADER_BYTES)
     }
 }
 
-/// Whether others can reach a replica under this address; otherwise why not, and what to write instead.
+/// Checks that `addr` is usable as a member's address. Sends no packets.
+///
+/// # Errors
+///
+/// Returns a message that explains the problem and what to use instead.
 pub fn reachable(addr: &SocketAddr) -> std::result::Result<(), String> {
     let not = |what: &str, instead: &str| {
         Err(format!("other members cannot reach {addr}, because it is {what}: use {instead}"))

@@ -3,11 +3,11 @@
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 
-/// Errors of the library.
+/// An error returned by this crate.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The configuration contradicts itself.
+    /// The configuration or an argument is invalid.
     #[error("configuration: {0}")]
     Config(String),
     /// The endpoint's own address could not be bound.
@@ -15,7 +15,7 @@ pub enum Error {
     Bind {
         /// The endpoint's address.
         addr: SocketAddr,
-        /// What the kernel said.
+        /// The operating system's error.
         source: io::Error,
     },
     /// No interface carries the endpoint's address, or the named one does not exist.
@@ -28,12 +28,12 @@ pub enum Error {
         /// What is wrong with it.
         reason: String,
     },
-    /// The kernel fast path was asked for and cannot be had.
+    /// The kernel fast path was requested but is not available.
     #[error("the kernel fast path is not available: {reason}; {hint}")]
     Unavailable {
         /// What is missing.
         reason: String,
-        /// What to try.
+        /// A suggested remedy.
         hint: String,
     },
     /// Loading or attaching a kernel program failed.
@@ -41,9 +41,9 @@ pub enum Error {
     Kernel {
         /// The step that failed.
         what: String,
-        /// What the kernel or libbpf said.
+        /// The error from the kernel or libbpf.
         reason: String,
-        /// What to try.
+        /// A suggested remedy.
         hint: String,
     },
     /// The message does not fit; nothing was sent.
@@ -54,38 +54,39 @@ pub enum Error {
     TooLarge {
         /// Size of the payload.
         bytes: usize,
-        /// What fits.
+        /// The largest allowed size.
         max: usize,
     },
-    /// The round cannot be started in the endpoint's present role.
+    /// The operation is not allowed in the gate's current state.
     #[error("{what} needs the endpoint to {needs}; it is {is}")]
     Role {
-        /// What was asked.
+        /// The operation.
         what: &'static str,
-        /// The role that it needs.
+        /// The required state.
         needs: &'static str,
-        /// The role that it has.
+        /// The current state.
         is: &'static str,
     },
-    /// The round's ops are not acceptable now.
+    /// The round is invalid, or cannot start yet.
     #[error("round {first}..={last}: {reason}")]
     Round {
         /// First op.
         first: u64,
         /// Last op.
         last: u64,
-        /// Why not.
+        /// Why the round was rejected.
         reason: &'static str,
     },
-    /// The caller did not keep what is to outlive the process, so nothing of it is acknowledged. The gate is frozen.
+    /// The caller did not confirm an [`Event::Keep`](crate::Event::Keep), so the entries that awaited it are
+    /// not acknowledged. The gate is frozen.
     #[error("logged entries were not persisted and are not acknowledged: stop this replica")]
     NotKept,
     /// A system call failed.
     #[error("{what}: {source}")]
     Io {
-        /// The call and its object.
+        /// The operation that failed.
         what: &'static str,
-        /// What the kernel said.
+        /// The operating system's error.
         source: io::Error,
     },
 }
@@ -112,5 +113,5 @@ impl Error {
     }
 }
 
-/// Result of the library's calls.
+/// The result type of this crate.
 pub type Result<T> = std::result::Result<T, Error>;

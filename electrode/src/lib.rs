@@ -1,6 +1,12 @@
-//! Electrode takes the repetitive jobs of a consensus protocol off your process and does them in the Linux kernel, with
-//! eBPF: a leader's message is copied to every follower, each follower logs and acknowledges it, the leader's kernel
-//! counts to a majority. Views, elections, recovery and disks stay yours.
+//! eBPF offloads for leader-based consensus protocols.
+//!
+//! The Linux kernel broadcasts the leader's message, logs and acknowledges it on each follower, and counts the
+//! acknowledgements until they form a quorum. Your protocol handles elections, retransmission, recovery and
+//! storage. For a complete replica, use the `electrode-replica` crate.
+//!
+//! # Examples
+//!
+//! This leader replicates one message:
 //!
 //! ```no_run
 //! use std::time::Duration;
@@ -11,7 +17,7 @@
 //! # fn main() -> electrode::Result<()> {
 //! let members = (1..=3).map(|host| ([10, 0, 0, host], 7000).into()).collect();
 //! let mut endpoint = Endpoint::open(EndpointConfig::new(members, ReplicaId(0)))?;
-//! endpoint.gate().lead(View(0), OpNumber(0))?; // the others: `follow(View(0), ReplicaId(0), OpNumber(0))`
+//! endpoint.gate().lead(View(0), OpNumber(0))?; // followers call `follow(View(0), ReplicaId(0), OpNumber(0))`
 //!
 //! let op = OpNumber(1);
 //! endpoint.elec_broadcast(&Round::majority(3, ReplicaId(0), op..=op, OpNumber(0)), b"hello")?;
@@ -19,7 +25,7 @@
 //!     endpoint.wait(Duration::from_millis(10), Patience::Eager)?;
 //!     endpoint.elec_poll_message(64, &mut |event| {
 //!         if let Event::Quorum { last, .. } = event {
-//!             println!("a majority holds op {last}"); // the others got `Event::Logged`
+//!             println!("a majority holds op {last}"); // followers receive `Event::Logged`
 //!         }
 //!     })?;
 //! }
@@ -27,29 +33,30 @@
 //! # }
 //! ```
 //!
-//! Packets get lost: a real leader keeps what it sent and calls [`Endpoint::resend`]. `examples/quorum.rs` is a whole
-//! program with its peers, `examples/log` a replicated log with elections and members that come back; both make
-//! virtual hosts of their own: `cargo run -p electrode --features fabric --example log`. What the library relies on a
-//! protocol for is in `docs/protocol.md` of the repository, in 16 numbered duties.
+//! A real leader keeps what it sent, and calls [`Endpoint::resend`] after packet loss. `examples/quorum.rs` is
+//! a complete program, and `examples/log` is a replicated log with elections and recovery. Both create their
+//! own virtual hosts: `cargo run -p electrode --features fabric --example log`. In the repository,
+//! `docs/protocol.md` lists the 16 requirements that your protocol must meet.
 //!
-//! # Where to find what
+//! # API overview
 //!
-//! - [`Endpoint`]: the handle, with its [`Gate`](endpoint::Gate) (freeze, drain, open). [`Round`]: what a leader
-//!   broadcasts. [`Event`]: what comes back. Under tokio: `AsyncEndpoint` (feature `tokio`).
-//! - [`config`]: what an endpoint is opened with. [`types`]: view, op number, replica, set of replicas.
-//! - [`probe`]: what this machine can do and what `auto` would choose. [`inspect`]: what is on the hooks now. The program
-//!   `elecctl` shows both.
-//! - [`privileges`]: what opening an endpoint needs, for what, and how to be without it afterwards. [`auth`]: keys.
-//! - [`quorum`]: majorities and recounts. `fabric` (feature): virtual hosts for examples, tests and demos.
+//! - [`Endpoint`] is the main handle, and `AsyncEndpoint` (feature `tokio`) its async wrapper. A leader
+//!   broadcasts a [`Round`], and polling delivers each [`Event`]. The [`Gate`](endpoint::Gate) freezes, drains
+//!   and reopens the fast path around a view change.
+//! - [`config`] configures an endpoint. [`types`] defines views, op numbers and replica IDs.
+//! - [`probe`] reports what this host supports and which backend `auto` would choose. [`inspect`] lists the
+//!   attached programs. The `elecctl` tool shows both.
+//! - [`privileges`] lists the required capabilities and drops them. [`auth`] authenticates packets.
+//! - [`quorum`] has the quorum arithmetic. `fabric` (a feature) creates virtual hosts for tests and demos.
 //!
-//! Inner parts, for whoever reads packets or checks the rules; a protocol needs none of them: [`abi`] and [`wire`] (the
-//! header that every packet carries, the counters), [`words`] (what kernel and process change by compare-and-swap),
-//! [`rules`] (the decisions, pure), [`model`] (the kernel's side in plain Rust, the oracle of tests), [`answers`], [`clock`].
+//! A protocol does not need the low-level modules: [`abi`] and [`wire`] (packet header and counters), [`words`]
+//! (atomic words shared with the kernel), [`rules`] (decisions as pure functions), [`model`] (the test model of
+//! the kernel programs), [`answers`] (read cache formats) and [`clock`].
 //!
-//! # The way a packet takes
+//! # Packet path
 //!
 //! ```text
-//!  leader    elec_broadcast -> socket -> TC egress: one copy a peer            (elec_tx)
+//!  leader    elec_broadcast -> socket -> TC egress: one copy per peer          (elec_tx)
 //!                                            |
 //!                                          wire
 //!                                            |
@@ -60,40 +67,41 @@
 //!  leader    elec_poll_message <- socket <- ingress: count to the quorum       (elec_rx_tc or elec_rx_xdp)
 //! ```
 //!
-//! The follower's process may sleep through it: it finds the message in a log that it shares with the kernel,
-//! whenever it looks. Whatever the kernel cannot judge (a gap, a full log, a new view, a foreign packet) goes
-//! on to the process unchanged, which judges by the same rules; so a group works the same without kernel
-//! programs, only slower, and members with and without them mix.
+//! The follower's process need not wake: its next poll finds the message in a log shared with the kernel. The
+//! kernel passes on unchanged whatever it cannot handle, such as a gap, a full log, a newer view or a foreign
+//! packet. User space applies the same rules, so a group also works without eBPF, only slower, and can mix
+//! members with and without it.
 //!
-//! The idea and the names are those of Zhou et al., "Electrode: Accelerating Distributed Protocols with eBPF" (NSDI
-//! 2023). What the kernel may do on a replica's behalf is ruled by F1 to F11 and L1 to L14, which code and tests cite.
+//! The design and the names come from Zhou et al., "Electrode: Accelerating Distributed Protocols with eBPF"
+//! (NSDI 2023). IDs such as F1 and L4 refer to the safety rules in the repository's `paper-notes/rules.md`.
 //!
 //! # Features
 //!
-//! | feature | default | what it brings | what it needs |
+//! | feature | default | provides | requires |
 //! |---|---|---|---|
-//! | `ebpf` | yes | the kernel programs; without it, sockets | clang and libelf to build |
+//! | `ebpf` | yes | the kernel programs; without it, UDP sockets only | clang and libelf to build |
 //! | `cli` | yes | the program `elecctl` | clap, serde_json |
 //! | `tokio` | no | `AsyncEndpoint` | tokio |
 //! | `fabric` | no | virtual hosts | rtnetlink, tokio; root at run time |
 //! | `simulation` | no | endpoints over a simulated network; for the tests of this project | |
 //!
-//! The library alone, with the kernel programs: `default-features = false, features = ["ebpf"]`.
+//! For the library with eBPF but without `elecctl`, set `default-features = false, features = ["ebpf"]`.
 //!
 //! # Limits
 //!
-//! - Linux on little-endian machines. The kernel programs want 6.1 or later (6.6 for hooks that go away with
-//!   their process in every case), CAP_BPF, CAP_NET_ADMIN and CAP_PERFMON, and an Ethernet-like interface;
-//!   [`config::Backend::Auto`] uses sockets elsewhere, and [`Endpoint::choice`] says why.
-//! - Members on one host and in one network namespace talk over sockets: their packets meet no hook.
-//! - A group has up to 32 members of one address family. A message has up to 1392 bytes over IPv4, 1372 over
-//!   IPv6, and 7500 more in jumbo frames if [`config::EndpointConfig::payload_bytes_max`] says so; a larger one is refused before anything is sent. Fragments, IP options and VLAN tags inside the
-//!   frame are left to the stack.
-//! - An ack promises memory, not disk, unless [`Acks::ByCaller`](config::Acks::ByCaller) leaves it to the process. With
-//!   [`Endpoint::keep_log`] that memory outlives the process.
-//! - Without keys ([`auth`]) source addresses are checked, and the network is trusted to keep them. With keys members
-//!   are authenticated, clients are not, and nothing is encrypted.
-//! - The library resends nothing and elects nobody: the protocol above it does, crate `paxos-demo` for one.
+//! - The crate needs little-endian Linux. The kernel programs need Linux 6.1 or later, `CAP_BPF`,
+//!   `CAP_NET_ADMIN`, `CAP_PERFMON` and an Ethernet-like interface. From 6.6, they always detach when their
+//!   process exits. Elsewhere [`config::Backend::Auto`] uses UDP sockets, and [`Endpoint::choice`] reports why.
+//! - Members in the same network namespace of one host use sockets, because their packets bypass the hooks.
+//! - A group has at most 32 members, all of one address family.
+//! - A payload has at most 1392 bytes over IPv4 and 1372 over IPv6, or 7500 more with jumbo frames
+//!   ([`config::EndpointConfig::payload_bytes_max`]). A larger one is rejected before anything is sent.
+//! - Fragments, and packets with IP options or in-frame VLAN tags, are left to the network stack.
+//! - By default, an ack means that the op is in memory. With [`Endpoint::keep_log`], it survives a process
+//!   crash. With [`Acks::ByCaller`](config::Acks::ByCaller), you can sync it to disk first.
+//! - Without keys ([`auth`]), only source addresses are checked, so the network must prevent spoofing. Keys
+//!   authenticate members, and [`config::EndpointConfig::client_keys`] clients. Nothing is encrypted.
+//! - The library does not retransmit or elect leaders.
 
 // In the order of the front page, which docs.rs keeps.
 pub mod config;

@@ -3,23 +3,23 @@
 use crate::abi::{Kind, Verdict};
 use crate::net::socket::SocketStats;
 
-/// Datagrams by what they are, one for each destination.
+/// Datagram counts by kind. A broadcast counts once per destination.
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq)]
 pub struct Traffic {
     /// Prepares.
     pub prepares: u64,
-    /// Acks made or read in user space.
+    /// Acks sent or received in user space.
     pub acks: u64,
     /// Commits.
     pub commits: u64,
-    /// The application's, between members; and where logs end, asked or told.
+    /// Application messages between members, and log tail requests and responses.
     pub messages: u64,
-    /// ... to or from anybody else.
+    /// Application messages to or from non-members.
     pub outside: u64,
 }
 
 impl Traffic {
-    /// All of them.
+    /// Returns the sum of all counts.
     pub fn total(&self) -> u64 {
         self.prepares + self.acks + self.commits + self.messages + self.outside
     }
@@ -38,15 +38,15 @@ impl Traffic {
 /// Counters since the endpoint was opened.
 #[derive(Clone, Debug, Default)]
 pub struct Stats {
-    /// The socket's.
+    /// Socket counters.
     pub socket: SocketStats,
-    /// Kernel verdicts (F11), all CPUs together; empty without kernel programs.
+    /// Kernel verdicts (F11), summed over all CPUs. Empty without kernel programs.
     pub kernel: Vec<(Verdict, u64)>,
-    /// Verdicts of the user-space half that refused a packet.
+    /// Packets that user space rejected, by verdict.
     pub refused: Vec<(Verdict, u64)>,
-    /// How often the kernel programs ran, where the kernel counts that (`kernel.bpf_stats_enabled`).
+    /// Runs of the kernel programs. Counted only with `kernel.bpf_stats_enabled`.
     pub program_runs: u64,
-    /// How long that took, in nanoseconds.
+    /// The total duration of those runs, in nanoseconds.
     pub program_ns: u64,
     /// Batches that the kernel logged.
     pub logged_by_kernel: u64,
@@ -54,20 +54,20 @@ pub struct Stats {
     pub logged_by_user: u64,
     /// Times that user space took the log over (U8).
     pub taken_over: u64,
-    /// Datagrams that are none of ours.
+    /// Datagrams that are not valid Electrode packets.
     pub malformed: u64,
-    /// Early batches that found no room, or cut across what is held.
+    /// Out-of-order batches dropped because the buffer was full or they partly overlapped the log.
     pub dropped_early: u64,
-    /// Carriers that never met the broadcast program: a filter or another program kept them from it. While
-    /// that goes on, broadcasts leave as single copies.
+    /// Broadcast templates that a filter or another program intercepted before the broadcast program ran.
+    /// While this persists, broadcasts fall back to unicast.
     pub carriers_lost: u64,
-    /// Carriers queued, each for several peers.
+    /// Broadcast templates queued, each for several peers.
     pub carriers: u64,
-    /// Copies that they were to become.
+    /// Copies requested by those templates.
     pub carried: u64,
-    /// What user space queued, by destination: copies that a carrier was to become are in it.
+    /// Datagrams queued by user space, including the copies requested by broadcast templates.
     pub sent: Traffic,
-    /// What reached user space as a datagram of some group's, whether it was believed or not.
+    /// Electrode datagrams of any group that reached user space, including rejected ones.
     pub heard: Traffic,
     /// Waits for readiness, each a system call.
     pub waits: u64,

@@ -1,4 +1,4 @@
-//! The words of the protocol as types: view, op number, epoch, replica, replica set.
+//! Protocol types: view, op number, epoch, replica ID and replica set.
 
 use bitvec::{array::BitArray, order::Lsb0};
 use serde::{Deserialize, Serialize};
@@ -6,7 +6,8 @@ use std::fmt;
 
 use crate::abi;
 
-/// View number (VR section 4): each view has one leader.
+/// A view number (VR section 4), like a term in Raft. Each view has one leader.
+#[doc(alias = "term", alias = "ballot")]
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct View(pub u64);
 
@@ -17,7 +18,8 @@ impl View {
     }
 }
 
-/// Operation number: position in the replicated log, 1 for the first op, 0 for "none".
+/// A position in the replicated log. The first op is 1, and 0 means none.
+#[doc(alias = "log index")]
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct OpNumber(pub u64);
 
@@ -28,7 +30,7 @@ impl OpNumber {
     }
 }
 
-/// Number of one opening of the gate, 1..=8191; 0 is never used (D1).
+/// Identifies one opening of the gate. The range is 1..=8191 (D1).
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Epoch(pub u16);
 
@@ -101,7 +103,7 @@ impl ReplicaSet {
         self.mask().count_ones() as usize
     }
 
-    /// Whether nobody is in the set.
+    /// Whether the set is empty.
     pub fn is_empty(self) -> bool {
         self.mask() == 0
     }

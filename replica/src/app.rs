@@ -17,8 +17,16 @@ pub use crate::packed::{pack, unpack};
 
 use crate::machine::{At, Changes, Ground, Halt, Image, RestoreError, StateMachine, Stats, Verb};
 
-/// A replicated service: the value is its state, `Default` the state before the first command, and its serde form the
+/// A replicated state machine with typed commands. `Default` is its initial state, and its serde form is the
 /// snapshot.
+///
+/// The rules of [`StateMachine`] apply: [`Self::apply`] must be deterministic, fast, free of side effects,
+/// and must not panic.
+///
+/// Values are encoded as MessagePack, which has a single null: `Some(None)` and `Some(())` decode as `None`.
+/// A request can be nested up to 128 levels deep.
+///
+/// # Examples
 ///
 /// ```
 /// use electrode_replica::{App, At};
@@ -43,86 +51,107 @@ use crate::machine::{At, Changes, Ground, Halt, Image, RestoreError, StateMachin
 /// }
 /// ```
 ///
-/// The rules of [`StateMachine`] hold here too: the same on every member, no effects, short, no panic. A snapshot begins with a
-/// clone, on the thread that applies: of a large state let it be cheap (crate `imbl`, or parts behind `Arc` that change through
-/// `Arc::make_mut`). The clone must be independent of the original, which `Arc<RwLock<_>>` and `Arc<Mutex<_>>` are not.
-/// [`testing::same`](crate::testing::same) checks this.
+/// # Snapshots
+///
+/// A snapshot starts by cloning the state on the applying thread. Make a large state cheap to clone with the
+/// `imbl` crate or `Arc::make_mut`. The clone must be independent of the original, so do not use
+/// `Arc<RwLock<_>>` or `Arc<Mutex<_>>`. [`testing::same`](crate::testing::same) checks this.
 ///
 /// A member decodes each snapshot that it stores. If that fails, it warns and keeps its log.
 ///
-/// Values travel as MessagePack, which has one word for nothing: an `Option` in an `Option`, or `Option<()>`, comes back as
-/// `None`. A request may be nested 128 levels deep.
+/// # Rolling upgrades
 ///
-/// # Releases
+/// Members can run different releases during an upgrade. A new field needs `#[serde(default)]`. Send a new
+/// command field or variant only once every member knows it. A member that meets an unknown one stops and
+/// names it, to avoid diverging. A new command layout therefore takes two releases: one that reads it, then
+/// one that sends it.
 ///
-/// Members may run different releases while one after the other is replaced. A new field needs `#[serde(default)]`. Send a new
-/// kind of command only once every member can read it: one that meets a field or a variant that it does not know stops and says
-/// which, for it could only differ from the others. So a new layout of commands takes two releases: the first reads it, the second
-/// sends it. Raise [`Self::VERSION`] when a state or a command has another layout, and read the old one in
+/// When the layout of the state or of commands changes, raise [`Self::VERSION`] and read the old layout in
 /// [`Self::upgrade`] and [`Self::upgrade_command`].
+#[doc(alias = "FSM")]
 pub trait App: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 'static {
-    /// What changes the state.
+    /// A request that changes the state.
     type Command: Serialize + DeserializeOwned;
-    /// What is asked without changing anything.
+    /// A read-only request.
     type Query: Serialize + DeserializeOwned;
-    /// What is answered to either.
+    /// The response to a command or query.
     type Answer: Serialize + DeserializeOwned;
-    /// Of the layout of states and commands.
+    /// The layout version of the state and commands.
     const VERSION: u32 = 0;
     /// The name that data directories, snapshots and backups record. A member refuses data with another name, so never change it.
     ///
     /// An application that had no name can be given one. Applications without a name are not told apart from each other.
     const MACHINE_ID: &'static str = "";
 
-    /// Executes a command: once, on every member.
+    /// Applies a committed command. Every member applies the same commands in the same order.
     fn apply(&mut self, command: Self::Command, at: At) -> Self::Answer;
 
-    /// Answers a question.
+    /// Runs a query on one member, without logging it.
     fn read(&self, query: Self::Query) -> Self::Answer;
 
-    /// Memory that the state takes, about: asked for every write, so count along. By default it is not known, and not bounded.
+    /// Returns the state's approximate size in memory. It is called for every write, so keep a running total.
+    /// With the default, `None`, no size limit applies.
     fn state_bytes(&self) -> Option<u64> {
         None
     }
 
-    /// Whether a command could make the state larger. Such ones are refused once [`Self::state_bytes`] is what a member can
-    /// hold ([`Builder::state_bytes_max`](crate::Builder::state_bytes_max)); let in what deletes.
+    /// Returns whether a command could grow the state. Such commands are refused once [`Self::state_bytes`]
+    /// reaches a member's limit ([`Builder::state_bytes_max`](crate::Builder::state_bytes_max)). Return
+    /// `false` for deletions.
     fn grows(_command: &Self::Command) -> bool {
         true
     }
 
-    /// What the answer to a question rests on, if a leader's kernel may give it again without asking ([`Ground`]): see
-    /// [`Builder::answers_again`](crate::Builder::answers_again). Then [`Self::changes`] has to be right.
+    /// Returns a query's key in the kernel read cache, or `None` to leave it uncached. [`Self::changes`] must
+    /// invalidate the key whenever the response changes. Enable the cache with
+    /// [`Builder::answers_again`](crate::Builder::answers_again).
+    #[doc(alias = "cache_key")]
     fn ground(&self, _query: &Self::Query) -> Option<Ground> {
         None
     }
 
-    /// Names what a command may change; `testing::repeats` tells whether that is all.
+    /// Lists the cache keys that a command invalidates. [`testing::repeats`](crate::testing::repeats) checks
+    /// for missing ones.
+    #[doc(alias = "invalidations")]
     fn changes(_command: &Self::Command, changes: &mut Changes) {
         changes.everything();
     }
 
-    /// Reads a state that version `from` stored; [`unpack`] reads an older type.
+    /// Decodes a state stored by version `from`. Use [`unpack`] to read the older type.
+    ///
+    /// # Errors
+    ///
+    /// Return [`RestoreError::Version`] for an unsupported version, or [`RestoreError::Unreadable`] if
+    /// decoding fails.
     fn upgrade(from: u32, _old: &mut dyn Read) -> Result<Self, RestoreError> {
         Err(RestoreError::Version(from))
     }
 
-    /// Reads a command of another version: a log holds them, and members that are not replaced yet send them. By default it is
-    /// read as one of today.
+    /// Decodes a command of another version, from the log or from a member that is not upgraded yet. The
+    /// default decodes it with the current layout.
+    ///
+    /// # Errors
+    ///
+    /// Return an error if the command cannot be decoded. A leader then rejects it; a member that must apply
+    /// it stops.
     fn upgrade_command(_from: u32, old: &[u8]) -> Result<Self::Command, RestoreError> {
         unpack(&mut &*old)
     }
 }
 
-/// An [`App`] as a [`StateMachine`].
+/// Adapts an [`App`] to [`StateMachine`].
 ///
-/// A command is its application's version and the value behind each other, an answer the value. An empty command asks for
-/// nothing: a session begins with it.
+/// A command is encoded as the application's version followed by the value, and a response as the value
+/// alone. An empty command is a no-op that opens a session.
 #[derive(Clone, Debug, Default)]
 pub struct Typed<A>(pub A);
 
 impl<A: App> Typed<A> {
-    /// The bytes of a command.
+    /// Encodes a command.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the command cannot be serialised.
     pub fn encode_command(command: &A::Command) -> std::io::Result<Vec<u8>> {
         let mut bytes = Vec::with_capacity(64);
         // The signed encoding asks for the check in `decode_strictly`. Earlier releases read it as the same number.

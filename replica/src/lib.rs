@@ -1,17 +1,19 @@
 #![doc = include_str!("../README.md")]
 //!
-//! # Where to look
+//! # API overview
 //!
-//! | | |
+//! | item | purpose |
 //! |---|---|
-//! | [`App`] | a service on own types: what `apply` may do, releases |
-//! | [`Node`], [`Builder`], [`Group`] | a member in this process |
-//! | [`Client`] | the same requests from elsewhere |
-//! | [`WriteError`], [`Reason`] | what became of a request that failed |
-//! | [`StateMachine`], [`RawNode`] | the same on bytes, for the last microsecond |
+//! | [`App`] | your state machine, with typed commands; the rules for `apply` and for upgrades |
+//! | [`Node`], [`Builder`], [`Group`] | run a member in this process |
+//! | [`Client`] | send requests from outside the group |
+//! | [`WriteError`], [`Reason`] | the outcome and cause of a failed request |
+//! | [`Membership`] | membership changes and disaster recovery |
+//! | [`StateMachine`], [`RawNode`], [`RawClient`] | the byte-level interface, for your own encoding |
+//! | [`testing`] | check determinism and cache invalidation |
 //!
-//! The modules are the parts that a member is made of, for those who put them together in another way: [`core`] is the protocol
-//! without any I/O. They may change with any release.
+//! The other modules expose a member's components for custom integrations. For example, [`core`] is the
+//! protocol without I/O. They may change in any release.
 
 mod app;
 pub mod client;

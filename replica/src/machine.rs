@@ -8,28 +8,64 @@ use std::fmt;
 use std::io::{self, Read, Write};
 use std::sync::{Arc, Mutex};
 
-/// Longest answer to a write: each session keeps its last one, on every member.
+/// The maximum size of a write's response. Every member stores the last response of each session.
 pub const ANSWER_BYTES_MAX: usize = 1024;
 
-/// A deterministic service on bytes.
+/// A deterministic state machine whose commands, queries and responses are bytes.
 ///
-/// **Every member applies every command**, in the same order, and again after a restart. So the answer and the next
-/// state follow from the state, the command and [`At`] alone: no other clock, no file, no random number, no order of a
-/// `HashMap`; and nobody outside hears of it, or would hear several times. Members compare what they answered,
-/// and their [`Stats::digest`]: the first op after which two of them differ is told as a warning.
+/// **Be deterministic, and have no side effects.** Every member applies every command in the same order, and
+/// replays commands after a restart. The response and the next state must depend only on the state, the
+/// command and [`At`], not on clocks, files, random numbers or `HashMap` order. Members compare their
+/// responses and [`Stats::digest`], and warn with the first op at which they diverge.
 ///
-/// **It is short.** The thread that applies also sends the signs of life: 300 ms without one end a leader's view. Aim at
-/// ten microseconds.
+/// **Be fast.** Aim for 10 microseconds. The applying thread also sends heartbeats, and by default 300 ms
+/// without one causes a view change.
 ///
-/// **A panic ends this member**, with a clear error. But the same command panics on every member, at every start.
+/// **Do not panic.** A panic stops this member with an error, but the same command panics on every member and
+/// at every restart.
+///
+/// # Examples
+///
+/// ```no_run
+/// use electrode_replica::{At, Group, Halt, Image, RawNode, RestoreError, StateMachine};
+///
+/// #[derive(Default)]
+/// struct Register(Vec<u8>);
+///
+/// impl StateMachine for Register {
+///     fn apply(&mut self, command: &[u8], _: At, _: &mut Vec<u8>) -> Result<(), Halt> {
+///         self.0 = command.to_vec();
+///         Ok(())
+///     }
+///     fn read(&self, _: &[u8], answer: &mut Vec<u8>) {
+///         answer.extend_from_slice(&self.0);
+///     }
+///     fn image(&self) -> Image {
+///         let value = self.0.clone();
+///         Image::new(0, move |out| out.write_all(&value))
+///     }
+///     fn restore(&mut self, _: u32, image: &mut dyn std::io::Read) -> Result<(), RestoreError> {
+///         image.read_to_end(&mut self.0).map_err(|error| RestoreError::Unreadable(error.to_string()))?;
+///         Ok(())
+///     }
+/// }
+///
+/// let node = RawNode::builder(Group::loopback(1)?, 0, Register::default).start()?;
+/// node.write(b"hello".to_vec()).wait()?;
+/// assert_eq!(node.read(b"get".to_vec()).wait()?, b"hello");
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+#[doc(alias = "FSM")]
 pub trait StateMachine: Send + 'static {
-    /// Executes a command and appends its answer to `answer`, which is empty. An answer of more than
-    /// [`ANSWER_BYTES_MAX`] is dropped, on every member alike: an empty one takes its place.
+    /// Applies a command and writes its response to the empty buffer `answer`. Every member replaces a
+    /// response longer than [`ANSWER_BYTES_MAX`] with an empty one.
     ///
-    /// [`Halt`] stops this member: the command cannot be read here, so going on would make it differ from the others.
+    /// # Errors
+    ///
+    /// Return [`Halt`] if this member cannot decode the command. The member then stops to avoid diverging.
     fn apply(&mut self, command: &[u8], at: At, answer: &mut Vec<u8>) -> Result<(), Halt>;
 
-    /// Appends the answer to a question that changes nothing.
+    /// Runs a read-only query and appends its response to `answer`.
     fn read(&self, query: &[u8], answer: &mut Vec<u8>);
 
     /// Like [`Self::read`], for responses that depend on the current time, such as a remaining TTL. `time_ms` is this
@@ -39,28 +75,38 @@ pub trait StateMachine: Send + 'static {
         self.read(query, answer);
     }
 
-    /// The state of this moment. It is taken on the thread that applies, so it must be ready in a millisecond: persistent maps
-    /// (crate `imbl`), or parts behind `Arc` that are copied when they change. Another thread writes it down.
+    /// Takes a snapshot of the current state, which another thread encodes.
+    ///
+    /// This runs on the applying thread and must finish within a millisecond. Use persistent maps (the `imbl`
+    /// crate) or copy-on-write `Arc`s.
+    #[doc(alias = "snapshot")]
     fn image(&self) -> Image;
 
-    /// Takes over a state that [`Image`] wrote. Called on a new machine, after [`Self::advance`].
+    /// Loads a snapshot written by an [`Image`]. Called on a new machine, after [`Self::advance`].
+    ///
+    /// # Errors
+    ///
+    /// Return [`RestoreError::Version`] for an unsupported version, or [`RestoreError::Unreadable`] if
+    /// decoding fails.
     fn restore(&mut self, version: u32, image: &mut dyn Read) -> Result<(), RestoreError>;
 
-    /// Asked at the leader before anything enters the log, for the bytes may be a stranger's: whether to take this as a
-    /// write or as a read, or (`None`) to refuse it.
+    /// Validates an untrusted request on the leader, before it is logged. Returns whether to treat it as a
+    /// write or a read, or `None` to reject it.
+    #[doc(alias = "validate")]
     fn check(&self, _request: &[u8], asked: Verb) -> Option<Verb> {
         Some(asked)
     }
 
-    /// Asked at the leader: whether members of the first release would not know this write. It is an op only once
-    /// [none can take part](crate::core::CHANGEABLE) any more. For services whose releases are those of this crate.
+    /// Returns whether this write is version-gated, because members at version 0.1.0 do not know it. The
+    /// leader logs it only once [no such member can participate](crate::core::CHANGEABLE). For services that
+    /// are released together with this crate.
     #[doc(hidden)]
     fn is_recent(&self, _command: &[u8]) -> bool {
         false
     }
 
-    /// Asked at the leader once the state is as large as a member can hold ([`Stats::bytes`]): whether this write could make it
-    /// larger. If so it is refused. What deletes has to be let in.
+    /// Returns whether a write could grow the state. The leader refuses such writes once [`Stats::bytes`]
+    /// reaches a member's limit. Return `false` for deletions.
     fn grows(&self, _command: &[u8]) -> bool {
         true
     }
@@ -77,29 +123,35 @@ pub trait StateMachine: Send + 'static {
         0
     }
 
-    /// The next op, whatever it is: comes before each [`Self::apply`], and also for ops that carry no command.
+    /// Advances to the next op. Called before each [`Self::apply`], and also for ops without a command.
     fn advance(&mut self, _at: At) {}
 
-    /// When the answer to a question changes although no command comes, in the group's time: something expires then. Whoever asks
-    /// later waits for the next op, which brings the time here. `None`: never.
+    /// Returns the cluster time at which a query's response changes without a command, because something
+    /// expires; `None` means never. A query after that time waits for the next op to advance the machine's
+    /// clock.
+    #[doc(alias = "expiry")]
     fn ends_ms(&self, _query: &[u8]) -> Option<u64> {
         None
     }
 
-    /// What the answer to a question rests on, if a leader's kernel may repeat it ([`Ground`]): then [`Self::changes`] has to name that
-    /// for every command that changes the answer. `None`: the question comes here each time, as it must if the answer rests on several
-    /// things.
+    /// Returns a query's key in the kernel read cache. [`Self::changes`] must list that key for every command
+    /// that changes the response.
+    ///
+    /// `None` leaves the query uncached, which is required if its response depends on several keys.
+    #[doc(alias = "cache_key")]
     fn ground(&self, _query: &[u8]) -> Option<Ground> {
         None
     }
 
-    /// Names what a command may change. Asked just before it is applied, and only where answers are repeated. What
-    /// [`Self::advance`] changes cannot be named, only foreseen ([`Ground::until_ms`]).
+    /// Lists the cache keys that a command invalidates. Called just before the command is applied, and only
+    /// if the cache is in use. For changes made by [`Self::advance`], set an expiry time with
+    /// [`Ground::until_ms`] instead.
+    #[doc(alias = "invalidations")]
     fn changes(&self, _command: &[u8], changes: &mut Changes) {
         changes.everything();
     }
 
-    /// How large the state is, as far as that is known without looking through it: asked after every op.
+    /// Returns the state's size and digest. Called after every op, so it must not scan the state.
     fn stats(&self) -> Stats {
         Stats::default()
     }
@@ -116,7 +168,7 @@ pub trait StateMachine: Send + 'static {
     }
 }
 
-/// When a command is applied: the same on every member.
+/// A command's log position and cluster time, which are the same on every member.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub struct At {
     op: u64,
@@ -124,22 +176,24 @@ pub struct At {
 }
 
 impl At {
-    /// The op with this number, at this time.
+    /// Creates the context of op `op` at cluster time `time_ms`.
     pub fn new(op: u64, time_ms: u64) -> Self {
         Self { op, time_ms }
     }
 
-    /// The command's number in the log: greater than that of every command before.
+    /// Returns the command's op number, which is greater than that of every earlier command.
     pub fn op(self) -> u64 {
         self.op
     }
 
-    /// The group's clock, in milliseconds of unix time: a leader's, and it never goes back.
+    /// Returns the cluster time in milliseconds since the Unix epoch. The leader derives it from the members'
+    /// clocks, and it never decreases.
     pub fn time_ms(self) -> u64 {
         self.time_ms
     }
 
-    /// A number for random choices: another one for every op. Whoever knows the op can work it out.
+    /// Returns a random seed that differs for each op. It is not secret: anyone who knows the op can compute
+    /// it.
     pub fn seed(self) -> u64 {
         // SplitMix64's finalizer: neighbours have nothing in common.
         let mut z = (self.op ^ self.time_ms.rotate_left(32)).wrapping_add(0x9e37_79b9_7f4a_7c15);
@@ -149,10 +203,11 @@ impl At {
     }
 }
 
-/// What an answer rests on: one key of the state, by whatever name the machine gives it.
+/// A key in the kernel read cache: the one part of the state that a response depends on.
 ///
-/// Questions that are asked again and again need not wake a leader: its kernel answers them, until a command names their ground among
-/// its [`Changes`], or the group's time has come to where the answer ends.
+/// The leader's kernel serves repeated queries without waking the process, until a command lists the key in
+/// its [`Changes`] or the response expires.
+#[doc(alias = "CacheKey")]
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub struct Ground {
     key: u64,
@@ -160,12 +215,12 @@ pub struct Ground {
 }
 
 impl Ground {
-    /// The key with this name.
+    /// Creates a cache key from a name that the state machine chooses.
     pub fn new(name: &[u8]) -> Self {
         Self { key: hash(name), until_ms: None }
     }
 
-    /// The answer is another one once the group's time ([`At::time_ms`]) is so late.
+    /// Expires the cached response at `time_ms`, in cluster time ([`At::time_ms`]).
     #[must_use]
     pub fn until_ms(self, time_ms: Option<u64>) -> Self {
         Self { until_ms: time_ms, ..self }
@@ -176,7 +231,8 @@ impl Ground {
     }
 }
 
-/// What commands have changed.
+/// The cache keys that commands invalidate.
+#[doc(alias = "Invalidations")]
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Changes {
     pub(crate) keys: Vec<u64>,
@@ -189,12 +245,12 @@ impl Changes {
         self.all = false;
     }
 
-    /// The key with this name, as [`Ground::new`] has it.
+    /// Invalidates the key created by [`Ground::new`] with this name.
     pub fn key(&mut self, name: &[u8]) {
         self.keys.push(hash(name));
     }
 
-    /// Whatever there is.
+    /// Invalidates all keys.
     pub fn everything(&mut self) {
         self.all = true;
     }
@@ -205,12 +261,12 @@ fn hash(name: &[u8]) -> u64 {
     Chain::seeded(0x6772_6f75_6e64).bytes(name).value()
 }
 
-/// What a request wants.
+/// The kind of a request.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Verb {
-    /// To know something.
+    /// A read-only query.
     Read,
-    /// To change something, exactly once.
+    /// A command, which is applied exactly once.
     Write,
 }
 
@@ -219,15 +275,15 @@ pub enum Verb {
 #[error("{0}")]
 pub struct Halt(pub String);
 
-/// Why an image is of no use here.
+/// An error from restoring a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RestoreError {
-    /// Another version of the application wrote it, and this one cannot read that.
+    /// It was written by a version of the application that this one cannot read.
     #[error(
         "the state was written by version {0} of the application, which this one cannot read: upgrade this member"
     )]
     Version(u32),
-    /// It is not what was written.
+    /// It cannot be decoded.
     #[error("decoding failed: {0}")]
     Unreadable(String),
 }
@@ -238,14 +294,14 @@ impl From<io::Error> for RestoreError {
     }
 }
 
-/// What a machine says of its state without looking through it.
+/// The size and digest of a state machine's state.
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq)]
 pub struct Stats {
-    /// Memory that it takes, about, if it is known. Without that it is not bounded.
+    /// The approximate size in memory. With `None`, no size limit applies.
     pub bytes: Option<u64>,
-    /// Things in it, if it is known.
+    /// The number of items, if known.
     pub items: Option<u64>,
-    /// A hash of the contents: the same on every member after the same op. 0 where there is none.
+    /// A hash of the contents, which must be equal on all members after the same op. 0 means none.
     pub digest: u64,
 }
 
@@ -254,7 +310,8 @@ type WriteImage = dyn Fn(&mut dyn Write) -> io::Result<()> + Send + Sync;
 /// Decodes an image of the given version and discards the result.
 pub(crate) type VerifyImage = dyn Fn(u32, &mut dyn Read) -> Result<(), RestoreError> + Send + Sync;
 
-/// A state, to be written down elsewhere and later.
+/// A point-in-time snapshot of the state, which is encoded later on another thread.
+#[doc(alias = "Snapshot")]
 #[derive(Clone)]
 pub struct Image {
     pub(crate) version: u32,
@@ -270,7 +327,8 @@ impl std::panic::UnwindSafe for Image {}
 impl std::panic::RefUnwindSafe for Image {}
 
 impl Image {
-    /// `write` gives the bytes, the same ones whenever it is called; `version` is that of their layout.
+    /// Creates a snapshot with layout `version`. `write` encodes it, and must produce the same bytes on every
+    /// call.
     pub fn new(
         version: u32,
         write: impl Fn(&mut dyn Write) -> io::Result<()> + Send + Sync + 'static,
@@ -278,7 +336,8 @@ impl Image {
         Self { version, bytes_hint: 0, counted: None, write: Arc::new(write), verifier: None }
     }
 
-    /// Has the stored image decoded before the log behind it is deleted. If that fails, the member warns and keeps its log.
+    /// Verifies that the stored snapshot decodes before the log is compacted. If it does not, the member
+    /// warns and keeps its log.
     ///
     /// `verify` gets the arguments of [`StateMachine::restore`] on a background thread, after this image was dropped. It must read
     /// the whole image and must not touch the live state. Restoring into a scratch machine is enough.
@@ -291,7 +350,7 @@ impl Image {
         Self { verifier: Some(Arc::new(verify)), ..self }
     }
 
-    /// Says how long it will be, about: memory is taken at once, not by and by.
+    /// Sets the approximate encoded size, so that memory can be allocated up front.
     #[must_use]
     pub fn with_bytes(self, bytes: usize) -> Self {
         Self { bytes_hint: bytes, ..self }
@@ -382,7 +441,8 @@ impl StateMachine for Box<dyn StateMachine> {
     }
 }
 
-/// Makes machines as they are before the first op.
+/// A factory for state machines in their initial state.
+#[doc(alias = "Factory")]
 pub struct Maker<M>(Arc<dyn Fn() -> M + Send + Sync>);
 
 // `Replica` was released as unwind safe. Each call makes a new state machine.
@@ -390,12 +450,12 @@ impl<M> std::panic::UnwindSafe for Maker<M> {}
 impl<M> std::panic::RefUnwindSafe for Maker<M> {}
 
 impl<M> Maker<M> {
-    /// Calls `make` for the first machine and for each one that takes over a snapshot.
+    /// Wraps `make`, which is called for the first machine and for each one that restores a snapshot.
     pub fn new(make: impl Fn() -> M + Send + Sync + 'static) -> Self {
         Self(Arc::new(make))
     }
 
-    /// A new one.
+    /// Creates a state machine.
     pub fn make(&self) -> M {
         (self.0)()
     }

@@ -13,9 +13,13 @@ use crate::machine::RestoreError;
 /// How deep a request may be nested: reading one takes a piece of the stack for each level.
 const DEPTH_MAX: usize = 128;
 
-/// Reads a value that [`pack`] wrote. One with a field that `T` does not have is refused: what it says would be lost.
+/// Decodes a value that [`pack`] encoded.
 ///
-/// Serde hides such fields inside internally tagged enums, untagged enums and flattened structs. There they are ignored.
+/// # Errors
+///
+/// [`RestoreError::Unreadable`] if the input is malformed, or has a field that `T` lacks and would lose.
+/// Unknown fields inside internally tagged enums, untagged enums and flattened structs are ignored,
+/// because serde hides them.
 pub fn unpack<T: DeserializeOwned>(bytes: &mut dyn Read) -> Result<T, RestoreError> {
     let mut reader = rmp_serde::Deserializer::new(bytes);
     let mut unknown = None;
@@ -33,7 +37,11 @@ fn unknown_field(field: &str) -> RestoreError {
     RestoreError::Unreadable(format!("this release does not know the field {field}"))
 }
 
-/// Writes a value as applications are stored and sent: MessagePack with names.
+/// Encodes a value in the format of states, commands and responses: MessagePack with field names.
+///
+/// # Errors
+///
+/// Fails if the value cannot be serialised or `out` returns an error.
 pub fn pack<T: Serialize>(value: &T, out: &mut dyn std::io::Write) -> std::io::Result<()> {
     let mut out = rmp_serde::Serializer::new(out).with_struct_map();
     value.serialize(&mut out).map_err(std::io::Error::other)

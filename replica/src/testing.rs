@@ -1,4 +1,4 @@
-//! For the tests of an [`App`].
+//! Test helpers for an [`App`].
 
 use std::time::Duration;
 
@@ -16,8 +16,23 @@ const PAUSE: Duration = Duration::from_millis(5);
 /// Of the group's clock, before the first command.
 const TIME_MS: u64 = 1_700_000_000_000;
 
-/// Checks that [`App::apply`] does the same everywhere: applies `commands` to a state, and then to copies that live elsewhere in
-/// memory and go through a snapshot every few commands, as members do that come back.
+/// Checks that [`App::apply`] is deterministic.
+///
+/// Applies `commands` to a state, and then to copies at other memory addresses. The copies are restored from
+/// a snapshot every few commands, like members that restart.
+///
+/// This detects dependence on `HashMap` order, random numbers, process-wide counters, memory addresses,
+/// unserialised fields, and clocks finer than a second. It also detects a state that cannot be decoded, and a
+/// clone that shares mutable state with its original. It tests only the given commands, so pass many of every
+/// kind.
+///
+/// # Panics
+///
+/// Panics with the number, counted from 1, of the first command after which responses or states differ.
+/// States are compared in encoded form, so use `BTreeMap` and `BTreeSet` instead of `HashMap` and `HashSet`,
+/// whose order varies.
+///
+/// # Examples
 ///
 /// ```
 /// # use electrode_replica::{App, At};
@@ -42,15 +57,7 @@ const TIME_MS: u64 = 1_700_000_000_000;
 /// # }
 /// electrode_replica::testing::same::<Visits>(["home", "news", "home"].map(String::from));
 /// ```
-///
-/// It finds the order of a `HashMap`, random numbers, counters and addresses of the process, fields that are not stored, and
-/// clocks, but for those that only tell whole seconds. It finds them in the commands that it gets: let these be many, of every kind.
-///
-/// It also finds a state that cannot be decoded, and a clone that shares mutable state with its original.
-///
-/// # Panics
-/// With the number of the first command, from 1, after which the answers or the states differ. States are compared as they are
-/// stored, and a `HashMap` or `HashSet` is stored in another order each time: take a `BTreeMap` or `BTreeSet`.
+#[doc(alias = "deterministic")]
 #[track_caller]
 pub fn same<A: App>(commands: impl IntoIterator<Item = A::Command>) {
     let encode = |command| Typed::<A>::encode_command(&command).expect("cannot encode a command");
@@ -68,11 +75,16 @@ pub fn same<A: App>(commands: impl IntoIterator<Item = A::Command>) {
     }
 }
 
-/// Checks that [`App::changes`] names whatever a command changes: applies `commands`, and asks all `queries` after each. An answer whose
-/// [`App::ground`] was not named has to be the one that it was before.
+/// Checks that [`App::changes`] misses no cache invalidation.
+///
+/// Applies `commands` and runs all `queries` after each one. A response must stay the same unless its cache
+/// key ([`App::ground`]) was invalidated.
 ///
 /// # Panics
-/// With the number of the first command, from 1, that changes an answer and does not say so.
+///
+/// Panics with the number, counted from 1, of the first command that changes a response without invalidating
+/// it.
+#[doc(alias = "invalidations")]
 #[track_caller]
 pub fn repeats<A: App>(
     commands: impl IntoIterator<Item = A::Command>,

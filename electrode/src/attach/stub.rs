@@ -7,19 +7,20 @@ use crate::backend::ebpf::object;
 use crate::error::{Error, Result};
 use crate::net::Interface;
 
-/// An XDP program that passes every packet; dropping it takes it off.
+/// An attached XDP program that passes every packet. Dropping this value detaches it.
 pub struct PassStub {
     _attached: Attached,
 }
 
-/// Puts an XDP program that passes every packet on an interface of this thread's network namespace.
+/// Attaches an XDP program that passes every packet to an interface in this thread's network namespace.
 ///
-/// A veth interface that runs an endpoint with [`Hook::Xdp`](crate::config::Hook::Xdp) hands its acks to the
-/// driver of the other end, which drops them silently unless an XDP program runs there too. This is the least
-/// one: attach it to the bridge's port of each such member. Network cards need nothing of the kind.
+/// With [`Hook::Xdp`](crate::config::Hook::Xdp) on a veth interface, the peer end silently drops acks unless
+/// it also runs an XDP program. Attach this stub to the bridge port of each such member. Physical NICs do not
+/// need it.
 ///
 /// # Errors
-/// If there is no such interface, if it has an XDP program already, or if the privileges are missing.
+///
+/// Fails if the interface does not exist, already has an XDP program, or capabilities are missing.
 pub fn attach_pass_stub(interface: &str) -> Result<PassStub> {
     let all = Interface::all()?;
     let index = all.iter().find(|i| i.name == interface).map(|i| i.index).ok_or_else(|| {

@@ -10,16 +10,18 @@ use crate::backend::Answering;
 /// Lists of answers by what they rest on.
 const GROUNDS: usize = 4096;
 
-/// What an answer rests on.
+/// The cache key and expiry time of a cached response.
+#[doc(alias = "CacheKey")]
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub struct Rests {
-    /// On whatever has this number, until that changes.
+    /// The cache key, as passed to [`Answers::changed`].
     pub on: u64,
-    /// Until this time, if it ends by itself.
+    /// The expiry time, if any, on the clock of [`Answers::pass_time`].
     pub until: Option<u64>,
 }
 
-/// Appends the message that answers a question now, and tells what that rests on; `None`: it is not to be kept.
+/// Refreshes a cache entry: appends the current response to a query and returns its cache key, or `None` to
+/// drop the entry.
 pub type Again<'a> = dyn FnMut(&[u8], &mut Vec<u8>) -> Option<Rests> + 'a;
 
 /// What is in the kernel's table.
@@ -44,25 +46,31 @@ struct Kept {
     rests: Rests,
 }
 
-/// The answers that the kernel gives by itself; from [`Endpoint::answers`].
+/// The kernel read cache, returned by [`Endpoint::answers`].
 ///
-/// A client's question that was answered once is answered again before the process hears of it, in the question's own packet, while
-/// this endpoint leads and [`Self::allow_until`] says so. Keeping the answers right is the caller's: whatever changes one is said here
-/// ([`Self::changed`], [`Self::pass_time`]) before anybody is told of the change. Each opening of the gate begins without any.
+/// While this endpoint leads and [`Self::allow_until`] permits it, the kernel serves a repeated query by
+/// rewriting its packet into the response, without waking the process. The caller must invalidate entries
+/// ([`Self::changed`], [`Self::pass_time`]) before it reveals a change to anyone. Each opening of the gate
+/// starts with an empty cache.
 ///
-/// Only those are answered who asked this process lately ([`Self::admit`]): what a firewall keeps from it gets no answer.
+/// The kernel serves only clients that recently reached this process ([`Self::admit`]), so the cache does not
+/// bypass a firewall.
 ///
-/// A question is a message that begins with `struct elec_ask` of `bpf/src/abi/wire.h`, its answer with `struct elec_told`. A
-/// [row](crate::answers::Row) of questions is answered if all of them are; otherwise it comes to the process whole.
+/// A query is a message that starts with `struct elec_ask` of `bpf/src/abi/wire.h`, and a response starts
+/// with `struct elec_told`. A [read batch](crate::answers::Row) is served only if every query hits; otherwise
+/// the whole batch goes to the process.
 ///
-/// While this endpoint follows, what is kept for a write is the answer to all writes: it tells who leads.
+/// On a follower, the response cached for one write serves all writes: it redirects the client to the leader.
+#[doc(alias = "ReadCache")]
 pub struct Answers<'a> {
     table: &'a mut Table,
     memory: &'a mut dyn Answering,
 }
 
 impl Endpoint {
-    /// The answers that the kernel gives by itself; `None` where it gives none ([`crate::config::EndpointConfig::answers`]).
+    /// Returns the kernel read cache, or `None` if it is unavailable or disabled
+    /// ([`crate::config::EndpointConfig::answers`]).
+    #[doc(alias = "read_cache")]
     pub fn answers(&mut self) -> Option<Answers<'_>> {
         let memory = self.path.answering()?;
         Some(Answers { table: &mut self.answers, memory })
@@ -70,8 +78,10 @@ impl Endpoint {
 }
 
 impl Answers<'_> {
-    /// Until when the kernel may answer: nobody else leads before. `until_ns` is a time of [`Endpoint::now_ns`], and `slept_ns` what
-    /// [`Endpoint::slept_ns`] said when that time was known to be right.
+    /// Lets the kernel serve responses until `until_ns`, on the clock of [`Endpoint::now_ns`]. The caller
+    /// guarantees that no other member leads before then. `slept_ns` is the value of [`Endpoint::slept_ns`]
+    /// when that deadline was known to be valid.
+    #[doc(alias = "lease")]
     pub fn allow_until(&mut self, until_ns: u64, slept_ns: u64) {
         let until = if until_ns == 0 { 0 } else { until_ns + slept_ns.saturating_sub(1 << 62) };
         if until != self.table.until {
@@ -80,29 +90,33 @@ impl Answers<'_> {
         }
     }
 
-    /// Whether the kernel has answered anything since this was asked last.
+    /// Returns whether the cache had a hit since the last call.
     pub fn were_given(&mut self) -> bool {
         self.memory.take_answered()
     }
 
-    /// How many are kept.
+    /// Returns the number of cached responses.
     pub fn len(&self) -> usize {
         self.table.len
     }
 
-    /// Whether there is none.
+    /// Returns whether the cache is empty.
     pub fn is_empty(&self) -> bool {
         self.table.len == 0
     }
 
-    /// Whoever asks from there is answered by the kernel, too, for some seconds.
+    /// Lets the kernel serve the client at `from` for the next few seconds.
     pub fn admit(&mut self, from: SocketAddr) {
         let caller = Caller::new(self.memory.seed(), from);
         self.memory.admit(caller);
     }
 
-    /// Keeps the answer to a question. Of those that have no other place one makes room that nobody has asked for since it was looked
-    /// at last; if there is none, the next one will. Whether the table was too crowded to give it a place of its own or a free one.
+    /// Caches the response `told` to the query `asked`. Returns `true` if the query had neither an existing
+    /// slot nor a free one.
+    ///
+    /// In that case it evicts a colliding entry that had no hit since the last eviction scan. If there is
+    /// none, the next insertion evicts one.
+    #[doc(alias = "insert")]
     pub fn keep(&mut self, asked: &[u8], told: &[u8], rests: Rests) -> bool {
         let Some(question) = Question::of_any(asked) else { return false };
         let Some(answer) = Answer::new(self.memory.seed(), &question, told) else { return false };
@@ -122,8 +136,9 @@ impl Answers<'_> {
         easy.is_none()
     }
 
-    /// What has this number has changed: answers that rest on it and were asked for since they were written are written anew, the
-    /// others are forgotten.
+    /// Invalidates the cache key `number`. Entries that had a hit since they were written are refreshed
+    /// through `again`, and the others are removed.
+    #[doc(alias = "invalidate")]
     pub fn changed(&mut self, number: u64, again: &mut Again<'_>) {
         let Some(places) = self.table.by_ground.get_mut(number as usize % GROUNDS) else { return };
         for place in std::mem::take(places) {
@@ -146,12 +161,12 @@ impl Answers<'_> {
         }
     }
 
-    /// Whether there are answers that end.
+    /// Returns whether any entry has an expiry time.
     pub fn end_sometime(&self) -> bool {
         !self.table.ends.is_empty()
     }
 
-    /// It is `now`: answers that end by then are forgotten.
+    /// Removes the entries that have expired at `now`.
     pub fn pass_time(&mut self, now: u64) {
         while let Some((_, place)) = self.table.ends.first().copied().filter(|(end, _)| *end <= now) {
             self.table.forget(place);
@@ -159,7 +174,7 @@ impl Answers<'_> {
         }
     }
 
-    /// Forgets all of them.
+    /// Removes all entries.
     pub fn clear(&mut self) {
         if self.is_empty() {
             return;

@@ -12,10 +12,12 @@ use super::wait::epoll_wait;
 use super::{Endpoint, Patience};
 use crate::error::{Error, Result};
 
-/// An [`Endpoint`] under tokio (feature `tokio`): the same calls, and a [`wait`](AsyncEndpoint::wait) that blocks
-/// its task instead of the thread.
+/// An [`Endpoint`] for tokio (feature `tokio`). It has the same methods, but [`wait`](AsyncEndpoint::wait)
+/// suspends the task instead of blocking the thread.
 ///
-/// A follower, as a whole program:
+/// # Examples
+///
+/// A complete follower:
 ///
 /// ```no_run
 /// use std::time::Duration;
@@ -31,7 +33,7 @@ use crate::error::{Error, Result};
 ///     let mut endpoint = AsyncEndpoint::new(endpoint)?;
 ///     endpoint.gate().follow(View(0), ReplicaId(0), OpNumber(0))?;
 ///     loop {
-///         // Whatever else the task has to do at that time, with or without news: here, to notice a silent leader.
+///         // Wake periodically, even without events, to detect a failed leader.
 ///         if let Ok(woken) = timeout(Duration::from_millis(100), endpoint.wait(Patience::Eager)).await {
 ///             woken?;
 ///         }
@@ -42,7 +44,7 @@ use crate::error::{Error, Result};
 ///         })?;
 ///         let silent_ns = endpoint.now_ns().saturating_sub(endpoint.last_leader_ns());
 ///         if silent_ns > 1_000_000_000 {
-///             println!("the leader is silent");
+///             println!("the leader is unreachable");
 ///         }
 ///     }
 /// }
@@ -59,10 +61,15 @@ pub struct AsyncEndpoint {
 }
 
 impl AsyncEndpoint {
-    /// Takes an open endpoint.
+    /// Registers an open endpoint with the current tokio runtime.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Io`] if its descriptor cannot be duplicated or registered.
     ///
     /// # Panics
-    /// Outside of a runtime, or in one without `enable_io`.
+    ///
+    /// Panics outside a runtime, or in one without `enable_io`.
     pub fn new(endpoint: Endpoint) -> Result<Self> {
         let fd = endpoint.as_fd().try_clone_to_owned().map_err(Error::io("dup"))?;
         // SAFETY: an `OwnedFd` is open, and the same one, for as long as it lives; nobody else gets at this one.
@@ -71,12 +78,20 @@ impl AsyncEndpoint {
         Ok(Self { readiness, endpoint })
     }
 
-    /// Sends what is queued and sleeps until there is something to poll.
+    /// Flushes queued sends and waits until there is something to poll.
     ///
-    /// Returns at once as long as something is left to poll, so poll after each wait. May be dropped at any time, as in
-    /// `select!` or `timeout`: nothing is lost, and the kernel does not go on ringing for nobody. It does not look
-    /// before it sleeps ([`EndpointConfig::busy_poll`](crate::config::EndpointConfig::busy_poll)): the thread may have
+    /// Returns immediately while events are pending, so poll after each wait. It ignores
+    /// [`EndpointConfig::busy_poll`](crate::config::EndpointConfig::busy_poll), because the thread may have
     /// other tasks.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Io`] if sending or waiting fails.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe. Dropping the future, as `select!` and `timeout` do, loses no event and
+    /// disarms the doorbells.
     pub async fn wait(&mut self, patience: Patience) -> Result<()> {
         self.endpoint.flush()?;
         // Under load something is always there: other tasks get their turn all the same.
@@ -97,7 +112,7 @@ impl AsyncEndpoint {
         }
     }
 
-    /// The endpoint, for a thread that blocks.
+    /// Returns the underlying blocking endpoint.
     pub fn into_inner(self) -> Endpoint {
         self.endpoint
     }

@@ -52,8 +52,8 @@ fn is_of_use(verdict: Verdict) -> bool {
 }
 
 impl Endpoint {
-    /// Why the kernel's fast path is not in use although it was opened, as far as can be seen from here. It takes a second or so
-    /// to be noticed, and some packets of other members. It also reports a fast path that steadily drops members' packets.
+    /// Returns the likely reason if packets bypass the kernel fast path, or if it steadily drops members'
+    /// packets. Detection takes about a second and needs traffic from other members.
     pub fn bypassed(&self) -> Option<&str> {
         let lost = "broadcasts fall back to unicast: another TC program or filter takes them before the \
              broadcast program runs";
@@ -66,8 +66,8 @@ impl Endpoint {
         self.bypass.reason.as_deref().or_else(egress).or(self.bypass.drops.report())
     }
 
-    /// Whether frames of other VLANs may pass for the members' own: the ingress program is at XDP, as was asked for, VLAN devices
-    /// stand on its interface, and cards take their tags off before XDP.
+    /// Returns whether frames from other VLANs could be accepted as members' frames. This is the case if XDP
+    /// was requested on an interface with VLAN devices, because NICs strip VLAN tags before XDP.
     pub fn mistakes_vlans(&self) -> bool {
         self.path.mistakes_vlans()
     }

@@ -6,28 +6,34 @@ use crate::error::{Error, Result};
 use crate::types::{Epoch, OpNumber, ReplicaId, View};
 use crate::words::GateState;
 
-/// The switch over the kernel's fast path; from [`Endpoint::gate`].
+/// Controls whether the fast path logs, acknowledges and counts. Returned by [`Endpoint::gate`].
 ///
-/// A view change freezes first. What the freeze hands over is all that this replica ever acknowledged; only
-/// then may it vote, and only with a new opening is anything acknowledged or counted again.
+/// A view change must freeze the gate first. Once the freeze returns, the caller has received every op that
+/// this replica acknowledged, and only then may it vote. Nothing is acknowledged or counted until the gate
+/// opens again.
 ///
-/// With each opening, in the same view too, these begin anew: [`Endpoint::acked`], the rounds in flight (no
-/// [`Event::Quorum`] comes for them any more), the numbers of [`Event::Commit`], and what [`Endpoint::acknowledge`] said.
-/// Keys and the lives given to [`Endpoint::expect_incarnation`] stay.
+/// Every opening, even in the same view, resets [`Endpoint::acked`], the rounds in flight (they get no
+/// [`Event::Quorum`]), the commit number of [`Event::Commit`] and the op passed to [`Endpoint::acknowledge`].
+/// Keys and the incarnations passed to [`Endpoint::expect_incarnation`] are kept.
 pub struct Gate<'a>(pub(super) &'a mut Endpoint);
 
 impl Gate<'_> {
-    /// What the gate lets the kernel do.
+    /// Returns the gate's state.
     pub fn state(&self) -> GateState {
         self.0.state
     }
 
-    /// Number of the last opening.
+    /// Returns the epoch of the latest opening.
     pub fn epoch(&self) -> Epoch {
         self.0.epoch
     }
 
-    /// Ends appends (U1) and hands over everything that was acknowledged (U2). Returns the last op held.
+    /// Stops appends (U1) and delivers all remaining acknowledged ops to `f` (U2). Returns the last op in the
+    /// log.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::NotKept`] if `f` does not confirm an [`Event::Keep`].
     pub fn freeze(&mut self, f: &mut dyn FnMut(Event<'_>)) -> Result<OpNumber> {
         let endpoint = &mut *self.0;
         if let Some(mut answers) = endpoint.answers() {
@@ -43,14 +49,19 @@ impl Gate<'_> {
         Ok(endpoint.follower.held)
     }
 
-    /// Opens as leader of `view`, holding ops up to `last_op` (U6, L8: a new epoch, no votes). What it inherited is
-    /// committed with the first round of this opening (L10).
+    /// Opens the gate as leader of `view`, with a log that ends at `last_op`. This starts a new epoch with no
+    /// acks (U6, L8). Inherited ops commit with the first round of this opening (L10).
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Role`] if the gate is not frozen.
+    /// Also fails if waiting for running kernel programs fails.
     pub fn lead(&mut self, view: View, last_op: OpNumber) -> Result<Epoch> {
         let me = self.0.config.me;
         self.open(GateState::Lead, view, me, last_op)
     }
 
-    /// Opens as follower of `leader` in `view`, holding ops up to `last_op` (U6).
+    /// Opens the gate as a follower of `leader` in `view`, with a log that ends at `last_op` (U6).
     ///
     /// **The caller's log up to `last_op` must be a prefix of this leader's log.** The endpoint compares op numbers only. It
     /// acknowledges every Prepare up to `last_op` as a duplicate without delivering it, and each acknowledgement covers all earlier
@@ -58,6 +69,11 @@ impl Gate<'_> {
     ///
     /// Knowing the leader is not enough. With Raft, keep the gate frozen and replicate by AppendEntries until the last entry of the
     /// log has the current term. With Viewstamped Replication or Multi-Paxos, first install the log of the new view.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Role`] if the gate is not frozen; [`Error::Config`] if `leader` is not a member.
+    /// Also fails if waiting for running kernel programs fails.
     pub fn follow(&mut self, view: View, leader: ReplicaId, last_op: OpNumber) -> Result<Epoch> {
         self.open(GateState::Follow, view, leader, last_op)
     }

@@ -9,34 +9,39 @@ use crate::backend::FastPath;
 use crate::quorum::majority;
 use crate::types::{Epoch, OpNumber, ReplicaId, ReplicaSet, View};
 
-/// One broadcast that waits for its quorum. For a replicated log: [`Round::majority`].
+/// A broadcast and the quorum that completes it. For a replicated log, use [`Round::majority`].
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub struct Round {
     /// First op of the batch.
     pub first: OpNumber,
     /// Last op of the batch.
     pub last: OpNumber,
-    /// Highest committed op; rides along (F10).
+    /// The highest committed op, piggybacked on the Prepare (F10).
     pub commit: OpNumber,
-    /// Chosen by the caller and echoed in acks: tells a fresh round from an old one (L9).
+    /// A value chosen by the caller and echoed in acks, to distinguish this round from older ones (L9).
     pub tag: u64,
-    /// Who gets a copy.
+    /// The members that receive the Prepare.
     pub targets: ReplicaSet,
-    /// Whose votes count; the sender itself has none.
+    /// The members whose acks count, excluding the sender.
     pub voters: ReplicaSet,
-    /// How many votes of others complete the round. The sender holds the batch as well and is not counted here: where
-    /// [`quorum::majority`](crate::quorum::majority) says 2 of 3, this is 1.
+    /// The number of acks that complete the round. The sender is not counted: where
+    /// [`quorum::majority`](crate::quorum::majority) is 2 of 3, this is 1.
     pub threshold: u32,
-    /// `false`: acks are cumulative, rounds complete in order (a replicated log). `true`: each round stands
-    /// alone and completes by its own acks (EPaxos, Accord).
+    /// If `false`, acks are cumulative and rounds complete in order, as in a replicated log. If `true`, each
+    /// round completes by its own acks, as in EPaxos or Accord.
     pub independent: bool,
 }
 
 impl Round {
-    /// A round of a replicated log: goes to everybody else and is complete as soon as a majority of the group,
-    /// the sender included, holds it.
+    /// Creates a round that goes to all peers and completes once a majority, including the sender, has it.
     ///
-    /// `members` is the size of the whole group, `me` the sender; `commit` is the highest committed op.
+    /// `members` is the size of the group, `me` is the sender, and `commit` is the highest committed op.
+    ///
+    /// # Panics
+    ///
+    /// Panics if `me` is not a member, or if `members` exceeds [`abi::MEMBERS_MAX`].
+    ///
+    /// # Examples
     ///
     /// ```
     /// use electrode::Round;
@@ -47,9 +52,6 @@ impl Round {
     /// assert_eq!(round.targets.len(), 4);
     /// assert_eq!(round.threshold, 2); // two others and the sender are three of five
     /// ```
-    ///
-    /// # Panics
-    /// If `me` is none of the members, or there are more than [`abi::MEMBERS_MAX`].
     pub fn majority(members: usize, me: ReplicaId, ops: RangeInclusive<OpNumber>, commit: OpNumber) -> Self {
         assert!(me.index() < members, "member {me} of {members}");
         let others = ReplicaSet::all(members).without(me);

@@ -1,8 +1,8 @@
-//! The public handle: one replica of one group behind one UDP address.
+//! The endpoint: one replica's connection to its group, on one UDP address.
 //!
-//! Data takes one way: `elec_broadcast` queues a round, `flush` (or the next poll) sends, packets that no
-//! kernel program took are judged here by the same rules ([`crate::rules`]), and `elec_poll_message` hands
-//! over what was logged, what completed and what is the application's own.
+//! `elec_broadcast` queues a round, and `flush` or the next poll sends it. Packets that no kernel program
+//! consumed are handled here by the same [rules](crate::rules). `elec_poll_message` delivers logged batches,
+//! completed rounds and application messages.
 
 mod answers;
 #[cfg(feature = "tokio")]
@@ -66,12 +66,12 @@ use crate::types::{Epoch, OpNumber, ReplicaId, ReplicaSet, View};
 use crate::wire::Origin;
 use crate::words::GateState;
 
-/// What [`Endpoint::elec_poll_message`] hands over.
+/// An event delivered by [`Endpoint::elec_poll_message`].
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum Event<'a> {
-    /// Follower: the next batch, contiguous and in order; acknowledged by the time it is seen, unless the
-    /// configuration leaves that to the caller.
+    /// Follower: the next batch, in order and without gaps. Treat it as already acknowledged, unless the
+    /// configuration leaves acknowledgement to the caller.
     Logged {
         /// View in which the leader ordered it.
         view: View,
@@ -82,26 +82,28 @@ pub enum Event<'a> {
         /// The batch, as the leader sent it.
         payload: &'a [u8],
     },
-    /// Follower: the leader's commit number grew (F10). After an opening of the gate it grows from 0 again: keep the
-    /// highest.
+    /// Follower: the leader's commit number advanced (F10). It restarts from 0 whenever the gate opens, so
+    /// keep the maximum.
     Commit {
         /// View.
         view: View,
-        /// Every op up to here is committed. What was not logged yet is not here yet: apply
-        /// `min(commit, last op logged)`.
+        /// All ops up to this one are committed. Some may not have arrived yet, so apply up to `min(commit,
+        /// last op logged)`.
         commit: OpNumber,
     },
-    /// Follower: ops `have + 1 ..= missing` did not come, later ones did; ask the leader (L6).
+    /// Follower: ops `have + 1 ..= missing` are missing, but later ones arrived. Request them from the leader
+    /// (L6).
     Gap {
         /// Last contiguous op.
         have: OpNumber,
         /// Last op that is missing.
         missing: OpNumber,
     },
-    /// After [`Endpoint::keep_log`]: keep all that was handed over so far, and say so.
+    /// Persist all entries delivered so far, then call [`Keeping::done`]. Occurs only after
+    /// [`Endpoint::keep_log`].
     Keep(Keeping<'a>),
-    /// Leader: a round has its quorum, recounted (L4). Comes once, and never for a round of an earlier opening of the
-    /// gate.
+    /// Leader: a round reached its quorum, as verified in user space (L4). Delivered once per round, and
+    /// never for a round from an earlier opening of the gate.
     Quorum {
         /// First op of the round.
         first: OpNumber,
@@ -110,56 +112,57 @@ pub enum Event<'a> {
         /// Tag of the round.
         tag: u64,
     },
-    /// Follower: a member answers [`Endpoint::ask_tails`]. It may do so more than once.
+    /// Follower: a member responded to [`Endpoint::ask_tails`]. Duplicates are possible.
     Tail {
-        /// View of both.
+        /// The view of both members.
         view: View,
-        /// Who answers.
+        /// The responding member.
         sender: ReplicaId,
-        /// Of the question.
+        /// The request's number.
         number: u64,
-        /// Where its log ended, at a moment after the question had left.
+        /// The last op in the sender's log, at some time after the request was sent.
         last: OpNumber,
     },
-    /// A protocol packet of a higher view than ours (F3).
+    /// A protocol packet from a higher view arrived (F3).
     NewerView {
         /// The view.
         view: View,
-        /// Who is in it.
+        /// The member that sent the packet.
         sender: ReplicaId,
     },
-    /// The application's own.
+    /// An application message.
     Message {
-        /// Where it came from.
+        /// The source address.
         from: SocketAddr,
-        /// Member that it claims to be and whose address it came from; `None` for everybody else.
+        /// The sending member, if the ID in the header matches the source address; otherwise `None`.
         sender: Option<ReplicaId>,
-        /// Life of the sender.
+        /// The sender's incarnation.
         incarnation: u32,
-        /// A member says this for the first time (U9): it is not an old message that somebody sends again, nor one
-        /// that was overtaken. In the life that is expected, or in a later one of which nothing else is known: whether
-        /// that one is alive it does not say.
+        /// Whether this member's message is neither replayed nor overtaken by a newer one (U9). It can be
+        /// from the expected incarnation or from a later, unknown one. In the latter case it does not prove
+        /// that the sender is alive.
         fresh: bool,
         /// The message.
         payload: &'a [u8],
     },
-    /// A member has another group or configuration; its packets are not heard (F1).
+    /// A member has a different group number or configuration. Its packets are ignored (F1).
     Misconfigured {
-        /// Where it came from.
+        /// The source address.
         from: SocketAddr,
         /// Its configuration hash, as on the wire.
         config_hash: u64,
-        /// Nothing differs but that one of the two has keys and the other has none.
+        /// The only difference is that one side uses keys and the other does not.
         keys_differ: bool,
     },
 }
 
-/// Waits for what was logged to be kept.
+/// A request to persist the delivered entries. Call [`done`](Self::done) once they are persisted.
 #[derive(Debug)]
 pub struct Keeping<'a>(&'a AtomicBool);
 
 impl Keeping<'_> {
-    /// All that was handed over so far outlives this process: it may be acknowledged, and the kernel may forget it.
+    /// Confirms that all entries delivered so far survive a crash of this process. The endpoint may then
+    /// acknowledge them and reuse their kernel log slots.
     pub fn done(&self) {
         self.0.store(true, Ordering::Relaxed);
     }
@@ -193,7 +196,32 @@ pub struct Plants {
     pub same_epoch: bool,
 }
 
-/// One replica of one group.
+/// One replica's connection to its group: a UDP socket and, where available, the eBPF offloads.
+///
+/// An endpoint starts frozen. Open its [`Gate`] as leader or follower, then alternate between
+/// [`wait`](Self::wait) and [`elec_poll_message`](Self::elec_poll_message). It is `Send` but not `Sync`.
+///
+/// # Examples
+///
+/// A follower; the [crate documentation](crate) shows the leader.
+///
+/// ```no_run
+/// use electrode::types::{OpNumber, ReplicaId, View};
+/// use electrode::{Endpoint, Event, Patience, config::EndpointConfig};
+///
+/// let members = (1..=3).map(|host| ([10, 0, 0, host], 7000).into()).collect();
+/// let mut endpoint = Endpoint::open(EndpointConfig::new(members, ReplicaId(1)))?;
+/// endpoint.gate().follow(View(0), ReplicaId(0), OpNumber(0))?;
+/// while endpoint.held() == OpNumber(0) {
+///     endpoint.wait(std::time::Duration::from_millis(10), Patience::Eager)?;
+///     endpoint.elec_poll_message(64, &mut |event| {
+///         if let Event::Logged { first, payload, .. } = event {
+///             println!("op {first}: {payload:?}");
+///         }
+///     })?;
+/// }
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 pub struct Endpoint {
     config: EndpointConfig,
     payload_bytes_max: usize,
@@ -259,24 +287,32 @@ impl Endpoint {
         &self.config.members
     }
 
-    /// Which backend runs, on which hook, and why.
+    /// Returns the backend and hook in use, and why they were chosen.
     pub fn choice(&self) -> &Choice {
         &self.choice
     }
 
-    /// The switch that this process holds over the kernel's fast path.
+    /// Returns the gate, which freezes and opens the fast path.
     pub fn gate(&mut self) -> Gate<'_> {
         Gate(self)
     }
 
-    /// Last op that was handed over in [`Event::Logged`], or with which the gate was opened since.
+    /// Returns the last op delivered in [`Event::Logged`], or the op with which the gate was opened since.
+    #[doc(alias = "last_op")]
     pub fn held(&self) -> OpNumber {
         self.follower.held
     }
 
-    /// From now on what is acknowledged outlives this process. The kernel's log does in `log`, a directory on a BPF file system
-    /// that this makes ([`crate::kept`]); all else is acknowledged once the caller has kept it ([`Event::Keep`]). For a gate that
-    /// has not been open yet. What is held at an opening is the caller's to keep before it.
+    /// Makes acknowledged ops survive a crash of this process.
+    ///
+    /// Creates the directory `log` on a BPF file system and pins the kernel log there ([`crate::kept`]). Ops
+    /// that user space logs are acknowledged once the caller has persisted them ([`Event::Keep`]). The caller
+    /// must also persist its log before each opening of the gate.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Role`] if the gate has ever been opened. Also fails if the log cannot be pinned in `log`.
+    #[doc(alias = "pin_log")]
     pub fn keep_log(&mut self, log: &Path) -> Result<()> {
         if self.epoch != Epoch(0) {
             let is = role_name(self.state);
@@ -289,14 +325,19 @@ impl Endpoint {
         Ok(())
     }
 
-    /// Whether what is acknowledged outlives this process: after [`Endpoint::keep_log`].
+    /// Returns whether [`Endpoint::keep_log`] is in effect.
     pub fn keeps_log(&self) -> bool {
         self.keeps_log
     }
 
-    /// Other keys than before: what leaves from now on is sent with the one, and both are accepted
-    /// ([`crate::auth`] says in which order a group changes its keys). Refused where the endpoint was opened
-    /// without keys, for the members must agree on that.
+    /// Replaces the keys. The endpoint then sends with the new sending key and accepts both keys of the set.
+    /// [`crate::auth`] describes the steps of a rotation.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Config`] if the endpoint was opened without keys, because all members must agree on that.
+    /// Also fails if flushing or updating the kernel's keys fails.
+    #[doc(alias = "rotate_keys")]
     pub fn set_keys(&mut self, keys: &Keys) -> Result<()> {
         if self.config.keys.is_none() {
             return Err(Error::Config(
@@ -313,7 +354,7 @@ impl Endpoint {
         Ok(())
     }
 
-    /// Acks of this life of a peer count; zero: none do (L2).
+    /// Counts acks from `peer` only if they carry this incarnation. With 0, none count (L2).
     pub fn expect_incarnation(&mut self, peer: ReplicaId, incarnation: u32) {
         let before = std::mem::replace(&mut self.incarnations[peer.index()], incarnation);
         self.path.expect_incarnation(peer, incarnation);
@@ -327,30 +368,39 @@ impl Endpoint {
         }
     }
 
-    /// Highest op that `peer` has acknowledged in this opening of the gate: 0 after each [`Gate::lead`], whatever it
-    /// held before. Its first ack says it all, for acks are cumulative.
+    /// Returns the highest op that `peer` has acknowledged since the gate was opened. [`Gate::lead`] resets
+    /// it to 0. Acks are cumulative, so the peer's first ack restores it.
+    #[doc(alias = "match_index")]
     pub fn acked(&self, peer: ReplicaId) -> OpNumber {
         self.leader.acked(&*self.path, peer)
     }
 
-    /// Whether the kernel takes a follower's Prepares into a log, where they wait for a poll. If not they arrive at the
-    /// socket, which wakes.
+    /// Returns whether the kernel logs a follower's Prepares until the next poll. Otherwise they arrive on
+    /// the socket and wake the process.
     pub fn logs_in_kernel(&self) -> bool {
         self.path.appends()
     }
 
-    /// Peers that one carrier reaches now: those whose next hop is known. Empty without the offload.
+    /// Returns the peers that the broadcast offload currently reaches: those with a resolved next hop. Empty
+    /// without the offload.
     pub fn reached_by_carrier(&self) -> ReplicaSet {
         self.path.reached(self.config.peers())
     }
 
-    /// L7: peers that the carrier of the round ending in `op` did not reach; each is told once.
+    /// Returns the peers that the broadcast of the round ending at `op` missed (L7). Each is reported once.
     pub fn take_missed(&mut self, op: OpNumber) -> ReplicaSet {
         self.train.missed.remove(&op).unwrap_or_else(|| self.path.take_missed(op))
     }
 
-    /// Hands over what has happened, without waiting: datagrams until there are `budget` of them (what one system call
-    /// brings is taken whole), and everything that the kernel logged and counted (paper section 4.4). Returns the number of events.
+    /// Delivers pending events to `f` without blocking, and returns their number (paper section 4.4).
+    ///
+    /// Flushes queued sends, reports everything that the kernel logged and counted, and receives up to
+    /// `budget` datagrams. The last receive batch is processed whole, so it can exceed the budget.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Io`] if a system call fails; [`Error::NotKept`] if `f` does not confirm an [`Event::Keep`].
+    #[doc(alias = "poll", alias = "recv")]
     pub fn elec_poll_message(&mut self, budget: usize, f: &mut dyn FnMut(Event<'_>)) -> Result<usize> {
         let mut events = 0;
         let mut f = |event: Event<'_>| {
@@ -436,41 +486,52 @@ impl Endpoint {
         }
     }
 
-    /// U9: CLOCK_MONOTONIC nanoseconds of the last valid packet of the leader that said something new, whoever
-    /// absorbed it: ops beyond all that it had prepared, or one Commit more. Packets that somebody sends again do
-    /// not count. The kernel's timestamps can be early by [`COARSE_LAG_NS`](crate::clock::COARSE_LAG_NS).
+    /// Returns when the kernel or user space last received a fresh packet from the leader, in
+    /// `CLOCK_MONOTONIC` nanoseconds (U9).
+    ///
+    /// A valid packet is fresh if it carries new ops or is a new Commit. Replays do not count. The kernel's
+    /// timestamps can be early by [`COARSE_LAG_NS`](crate::clock::COARSE_LAG_NS).
+    #[doc(alias = "heartbeat")]
     pub fn last_leader_ns(&self) -> u64 {
         self.last_leader_ns.max(self.path.last_leader_ns())
     }
 
-    /// D4: when nothing that an earlier process of this member attached can acknowledge any more; a member that
-    /// lost its log must not ask the others for it before. CLOCK_MONOTONIC nanoseconds. The earlier process
-    /// must have ended, which is for the caller to see to.
+    /// Returns the time after which the programs of this member's previous incarnation can no longer
+    /// acknowledge, in `CLOCK_MONOTONIC` nanoseconds (D4).
+    ///
+    /// A member that lost its log must not start recovery before then. The caller must ensure that the
+    /// previous process has exited.
     pub fn earlier_life_ends_ns(&self) -> u64 {
         self.path.earlier_life_ends_ns().max(self.earlier_filters_end_ns)
     }
 
-    /// Rounds that wait for their quorum. The next opening of the gate forgets them.
+    /// Returns the number of rounds that await a quorum. Opening the gate discards them.
     pub fn rounds_in_flight(&self) -> usize {
         self.leader.in_flight()
     }
 
-    /// The time on the endpoint's clock: CLOCK_MONOTONIC, but in a simulation.
+    /// Returns the endpoint's time in nanoseconds: `CLOCK_MONOTONIC`, except in a simulation.
     pub fn now_ns(&self) -> u64 {
         self.clock.now_ns()
     }
 
-    /// Grows by the time for which this machine is suspended, which [`Self::now_ns`] leaves out: by a little more at times, never by less.
+    /// Returns a counter of the time that this host was suspended, which [`Self::now_ns`] excludes. It may
+    /// overcount slightly, but never undercounts.
     pub fn slept_ns(&self) -> u64 {
         self.clock.slept_ns()
     }
 
-    /// The time of day in milliseconds since 1970.
+    /// Returns the wall-clock time in milliseconds since the Unix epoch.
     pub fn unix_ms(&self) -> u64 {
         self.clock.unix_ms()
     }
 
-    /// Counters of socket, user space and kernel.
+    /// Returns the socket, user-space and kernel counters.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Kernel`] if the kernel's counters cannot be read.
+    #[doc(alias = "metrics")]
     pub fn stats(&self) -> Result<Stats> {
         let mut stats = self.stats.clone();
         stats.socket = self.socket.stats();

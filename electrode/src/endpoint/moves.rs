@@ -7,9 +7,16 @@ use crate::config::EndpointConfig;
 use crate::error::{Error, Result};
 
 impl Endpoint {
-    /// From now on the others are reached and known by these addresses, and no longer by those before: some have moved, or other hosts
-    /// have taken their places. All of them by index, this endpoint's own as it is. Kernel programs go on meanwhile. Everybody has to be
-    /// told, and only one process may be a member. With [`may_grow`](EndpointConfig::may_grow) new ones may stand behind the others.
+    /// Replaces the members' addresses while the kernel programs keep running. The old addresses are no
+    /// longer accepted.
+    ///
+    /// `members` lists all members by index. With [`may_grow`](EndpointConfig::may_grow), new ones can be
+    /// appended. The caller must update every endpoint, and ensure that only one process acts as each member.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Config`] if the list is invalid, changes this endpoint's address, removes a member, or adds
+    /// one without `may_grow`; [`Error::Io`] if flushing fails.
     pub fn move_members(&mut self, members: &[SocketAddr]) -> Result<()> {
         let config = EndpointConfig { members: members.to_vec(), ..self.config.clone() };
         config.validate()?;

@@ -29,14 +29,14 @@ use crate::types::{Epoch, OpNumber, ReplicaId, View};
 use crate::wire::Origin;
 use crate::words::GateState;
 
-/// Which backend runs and why.
+/// The backend and hook that an endpoint uses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Choice {
     /// `ebpf`, `udp`, `udp-sendto` or `udp-multicast`.
     pub backend: &'static str,
     /// `tc`, `xdp`, `xdp-generic`, or `none`.
     pub hook: &'static str,
-    /// Why this backend or hook, where it was not asked for.
+    /// Why this backend or hook was chosen, if the choice was automatic.
     pub reason: Option<String>,
 }
 
@@ -48,17 +48,28 @@ impl fmt::Display for Choice {
 }
 
 impl Endpoint {
-    /// Opens the endpoint with its gate frozen. [`Backend::Auto`] takes the kernel's fast path if it can be
-    /// had and sockets otherwise; [`Endpoint::choice`] tells.
+    /// Opens an endpoint with its gate frozen.
     ///
-    /// Only this needs capabilities ([`crate::privileges::NEEDED`], and with sockets none): once the endpoint is
-    /// open, all may be dropped ([`crate::privileges::drop_all`]), and it works and closes as before.
+    /// [`Backend::Auto`] uses eBPF if available, and UDP sockets otherwise; see [`Endpoint::choice`]. Only
+    /// opening needs capabilities ([`crate::privileges::NEEDED`]), and only for eBPF. The endpoint still
+    /// works and closes normally after [`crate::privileges::drop_all`].
+    ///
+    /// # Errors
+    ///
+    /// - [`Error::Config`] if the configuration is invalid.
+    /// - [`Error::Bind`] or [`Error::Interface`] if the address or interface is unusable.
+    /// - [`Error::Unavailable`] or [`Error::Kernel`] if eBPF is required but cannot be loaded or attached.
+    /// - [`Error::Io`] if another system call fails.
     pub fn open(config: EndpointConfig) -> Result<Self> {
         Self::open_on(config, None, Interface::carrying)
     }
 
     /// [`Endpoint::open`] followed by [`Endpoint::keep_log`], except that an unusable `log` directory is refused before any program
     /// is attached.
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of both methods.
     pub fn open_with_pinned_log(config: EndpointConfig, log: &Path) -> Result<Self> {
         let mut endpoint = Self::open_on(config, Some(log), Interface::carrying)?;
         endpoint.keep_log(log)?;
@@ -203,7 +214,11 @@ fn bind(addr: SocketAddr, calls: Calls) -> Result<BatchSocket> {
 }
 
 impl Interface {
-    /// The interface by which an endpoint with this configuration would reach the other members.
+    /// Returns the interface through which an endpoint with this configuration would reach its peers.
+    ///
+    /// # Errors
+    ///
+    /// See [`Self::find`].
     pub fn carrying(config: &EndpointConfig) -> Result<Self> {
         let ip = config.addr().ip();
         match Self::find(ip, config.interface.as_deref())? {

@@ -6,14 +6,17 @@ use super::Endpoint;
 use crate::net::has_fq;
 
 impl Endpoint {
-    /// Whether [`Endpoint::set_pace`] has an effect: the egress program is attached, and its device has fq as its qdisc. None is ever
-    /// installed. Asks the kernel, in the network namespace of this thread.
+    /// Returns whether [`Endpoint::set_pace`] has an effect: the egress program must be attached to a device
+    /// with the fq qdisc. The library never installs fq. This queries the kernel in the calling thread's
+    /// network namespace.
     pub fn can_pace(&self) -> bool {
         self.path.egress_ifindex().is_some_and(|ifindex| has_fq(ifindex).unwrap_or(false))
     }
 
-    /// From now on messages to members, in packets of 512 bytes and more, leave at so many bytes a second, after 50 ms at the latest; with
-    /// `None` at once. Prepares and what goes to others overtake them. By default fq holds 100 packets for one address, and drops more.
+    /// Paces messages to members at `bytes_per_s`. `None` disables pacing.
+    ///
+    /// Only packets of at least 512 bytes are delayed, and by at most 50 ms. Prepares and messages to
+    /// non-members overtake them. By default, fq queues 100 packets per address and drops the rest.
     pub fn set_pace(&mut self, bytes_per_s: Option<NonZeroU64>) {
         self.is_paced = bytes_per_s.is_some();
         self.path.set_pace(bytes_per_s.map_or(0, |rate| (1_000_000_000 << 10) / rate));

@@ -48,18 +48,23 @@ impl Paths {
 }
 
 impl Endpoint {
-    /// Longest payload that reaches every member in one packet, as far as this host knows. It follows the network while the
-    /// endpoint is polled. A longer one, up to [`Endpoint::payload_bytes_max`], is cut into fragments by the kernel, which the
-    /// fast path does not take.
+    /// Returns the largest payload that fits the known path MTU to every member. Polling keeps it up to date.
+    ///
+    /// The kernel fragments larger payloads, up to [`Endpoint::payload_bytes_max`], and fragments bypass the
+    /// fast path.
+    #[doc(alias = "path_mtu")]
     pub fn payload_bytes_whole(&self) -> usize {
         let known = self.paths.payload_bytes.min(self.payload_bytes_max);
         let (narrow, bytes) = self.paths.narrow;
         if narrow.is_empty() { known } else { known.min(bytes) }
     }
 
-    /// Names the members to which no payload gets that is longer than `payload_bytes`, and no others. Some networks drop what is too
-    /// long without a word: only members that ask each other find out. What is longer goes to these members in pieces, which those of
-    /// earlier releases do not understand.
+    /// Sets the members behind a path MTU black hole, replacing the previous set.
+    ///
+    /// Such a path silently drops payloads longer than `payload_bytes`, so the caller must find it by
+    /// probing. The endpoint splits longer payloads for these members into fragments, which version 0.1.0
+    /// does not understand.
+    #[doc(alias = "set_path_mtu")]
     pub fn set_narrow(&mut self, members: ReplicaSet, payload_bytes: usize) {
         self.paths.narrow = (members, payload_bytes.max(1));
     }

@@ -55,8 +55,8 @@ impl Refusals {
 }
 
 impl Endpoint {
-    /// Members to whom this host refuses to send, and how it says so: `PermissionDenied` where a packet filter forbids it. It takes
-    /// half a second or so to be noticed.
+    /// Returns the members that this host refuses to send to, each with its error: `PermissionDenied` means a
+    /// firewall rule. Detection takes about half a second.
     pub fn refused(&self) -> impl Iterator<Item = (ReplicaId, io::Error)> + '_ {
         let errors = &self.refusals.errors;
         self.refusals.members.iter().map(|id| (id, io::Error::from_raw_os_error(errors[id.index()])))

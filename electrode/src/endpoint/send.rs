@@ -32,9 +32,18 @@ pub(super) struct Burst {
 }
 
 impl Endpoint {
-    /// Sends a Prepare to `round.targets` and waits for its quorum in the background (paper section 4.1):
-    /// [`Event::Quorum`](super::Event::Quorum) tells. Queued until [`Endpoint::flush`] or the next poll, so that many leave with
-    /// one system call.
+    /// Queues a Prepare for `round.targets` and starts counting its acks (paper section 4.1).
+    ///
+    /// [`Endpoint::flush`] or the next poll sends all queued packets in a batch.
+    /// [`Event::Quorum`](super::Event::Quorum) reports when the round completes.
+    ///
+    /// # Errors
+    ///
+    /// - [`Error::Role`] if the endpoint is not leading.
+    /// - [`Error::TooLarge`] if the payload exceeds [`Endpoint::payload_bytes_max`].
+    /// - [`Error::Round`] if the ops are invalid or out of order, the quorum window is full, or independent
+    ///   and cumulative rounds would be in flight together.
+    #[doc(alias = "broadcast", alias = "AppendEntries")]
     pub fn elec_broadcast(&mut self, round: &Round, payload: &[u8]) -> Result<()> {
         self.check_round(round, payload)?;
         if let Some(reason) = self.leader.obstacle(round, self.config.quorum_window) {
@@ -82,10 +91,17 @@ impl Endpoint {
         self.burst = Some(Burst { staged, last: round.last, targets: round.targets, count });
     }
 
-    /// Sends a Prepare again, identical in what defines the op (L6), to each of `targets` by itself: through
-    /// the stack, which resolves a neighbour that is unresolved or has moved.
+    /// Queues a retransmission of a Prepare, which must have the same ops and payload (L6).
     ///
-    /// For what was broadcast in this opening of the gate: acks for earlier ops are not counted.
+    /// Each target gets a unicast through the network stack, which also resolves an unknown or changed
+    /// neighbour. Use this for rounds broadcast since the gate was opened: acks for earlier ops are not
+    /// counted.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Role`] if the endpoint is not leading; [`Error::TooLarge`] if the payload is too large;
+    /// [`Error::Round`] if the ops are invalid.
+    #[doc(alias = "retransmit")]
     pub fn resend(&mut self, round: &Round, targets: ReplicaSet, payload: &[u8]) -> Result<()> {
         self.check_round(round, payload)?;
         let header = self.prepare_header(round, payload.len());
@@ -124,7 +140,12 @@ impl Endpoint {
         self.origin.prepare(&batch, round.commit, round.targets, payload_bytes as u16)
     }
 
-    /// Tells `targets` the commit number of an idle leader (F10).
+    /// Queues a Commit, with which an idle leader announces its commit number to `targets` (F10).
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Role`] if the endpoint is not leading.
+    #[doc(alias = "heartbeat")]
     pub fn send_commit(&mut self, commit: OpNumber, targets: ReplicaSet) -> Result<()> {
         if self.state != GateState::Lead {
             return Err(Error::Role { what: "a Commit", needs: "lead", is: role_name(self.state) });
@@ -141,7 +162,11 @@ impl Endpoint {
         Header { round_tag: self.sent.into(), ..header }
     }
 
-    /// Sends the application's own message to an address, a member's or anybody's.
+    /// Queues an application message for any address.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::TooLarge`] if the payload is too large.
     pub fn send_message(&mut self, to: SocketAddr, payload: &[u8]) -> Result<()> {
         self.check_message(payload)?;
         self.queue_train();
@@ -168,7 +193,11 @@ impl Endpoint {
         Ok(())
     }
 
-    /// Sends the application's own message to a member.
+    /// Queues an application message for a member.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Config`] if `to` is not a member; [`Error::TooLarge`] if the payload is too large.
     pub fn send_to_member(&mut self, to: ReplicaId, payload: &[u8]) -> Result<()> {
         let Some(addr) = self.config.members.get(to.index()).copied() else {
             return Err(Error::Config(format!("{to} is not a member")));
@@ -176,7 +205,11 @@ impl Endpoint {
         self.send_message(addr, payload)
     }
 
-    /// Sends the application's own message to several members with one send.
+    /// Queues an application message for several members as one broadcast.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::TooLarge`] if the payload is too large.
     pub fn broadcast_message(&mut self, targets: ReplicaSet, payload: &[u8]) -> Result<()> {
         self.check_message(payload)?;
         let header = self.origin.message(self.view, targets, payload.len() as u16);
@@ -247,8 +280,12 @@ impl Endpoint {
         }
     }
 
-    /// Acknowledges ops up to `op` to the leader, for [`Acks::ByCaller`](crate::config::Acks::ByCaller). Each opening of
-    /// the gate forgets it: say again then what is durable.
+    /// Acknowledges ops up to `op` to the leader, with [`Acks::ByCaller`](crate::config::Acks::ByCaller).
+    /// Opening the gate resets the durable op, so call this again afterwards.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Role`] if the endpoint is not following.
     pub fn acknowledge(&mut self, op: OpNumber) -> Result<()> {
         if self.state != GateState::Follow {
             return Err(Error::Role { what: "an ack", needs: "follow", is: role_name(self.state) });
@@ -273,7 +310,12 @@ impl Endpoint {
         self.stats.sent.acks += 1;
     }
 
-    /// Sends everything that is queued.
+    /// Sends all queued packets.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Io`] if the socket is broken. A datagram that the kernel refuses is treated as packet loss,
+    /// not as an error.
     pub fn flush(&mut self) -> Result<()> {
         self.queue_train();
         self.burst = None;

@@ -10,11 +10,19 @@ use crate::words::GateState;
 use crate::{rules, wire};
 
 impl Endpoint {
-    /// Asks `targets` where their logs end, and returns where this one does. Those whose gate is open in this view answer with an
-    /// [`Event::Tail`]: followers in their kernels, a leader in its next poll. Questions and answers may get lost.
+    /// Starts a quorum read: asks `targets` for their last op, and returns this endpoint's.
     ///
-    /// Whatever was committed before this call is within the longest log of any quorum that answers, this member counted. So no
-    /// `number` may be used twice in a life, but to ask the same question again.
+    /// Members whose gate is open in this view respond with an [`Event::Tail`]: followers from the kernel,
+    /// and the leader at its next poll. Requests and responses can be lost.
+    ///
+    /// The longest log of any responding quorum, counting this member, contains every op committed before
+    /// this call. This holds only if `number` is unique within the incarnation, so reuse it only to
+    /// retransmit the same request.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Role`] if the endpoint is not following.
+    #[doc(alias = "quorum_read")]
     pub fn ask_tails(&mut self, number: u64, targets: ReplicaSet) -> Result<OpNumber> {
         if self.state != GateState::Follow {
             return Err(Error::Role { what: "asking for tails", needs: "follow", is: role_name(self.state) });

@@ -13,8 +13,13 @@ use crate::types::ReplicaSet;
 const SHARED_MIN: usize = 3;
 
 impl Endpoint {
-    /// From now on, or no longer, a second thread sends half of the copies where many Prepares leave at once. Meanwhile it takes a CPU of its
-    /// own, also between flushes; it sleeps otherwise.
+    /// Enables or disables a TX thread that sends half of the copies during bursts of Prepares. Under such
+    /// load it occupies a CPU, even between flushes. Otherwise it sleeps.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Io`] if flushing fails or the thread cannot start.
+    #[doc(alias = "tx_thread")]
     pub fn send_on_two_threads(&mut self, on: bool) -> Result<()> {
         self.flush()?;
         self.socket.set_courier(on).map_err(Error::io("starting the TX thread"))

@@ -71,15 +71,20 @@ impl Train {
 }
 
 impl Endpoint {
-    /// Whether this endpoint takes a train of Prepares as fast as single ones: all do but those at generic XDP, which cannot tell where one
-    /// Prepare ends. That is for its leader to know ([`Endpoint::send_trains`]).
+    /// Returns whether this endpoint handles GSO batches of Prepares as fast as single ones. Only generic XDP
+    /// does not, because it cannot see segment boundaries. The leader needs this for
+    /// [`Endpoint::send_trains`].
+    #[doc(alias = "GSO", alias = "GRO")]
     pub fn takes_trains(&self) -> bool {
         self.choice.hook != Hook::XdpGeneric.name()
     }
 
-    /// From now on, or no longer, Prepares of about one length that are queued together leave as one packet, which the device cuts
-    /// apart: several cost little more than one. Only for followers that all [take them](Endpoint::takes_trains): others, and those of the
-    /// first release, may lose Prepares of a train, which then have to be [sent again](Endpoint::resend).
+    /// Enables or disables GSO: Prepares of similar length that are queued together are sent as one packet,
+    /// which the device segments. A batch costs little more than one Prepare.
+    ///
+    /// Enable it only if all followers [support it](Endpoint::takes_trains). Others, including those at
+    /// version 0.1.0, may lose Prepares of a batch, which must then be [resent](Endpoint::resend).
+    #[doc(alias = "GSO")]
     pub fn send_trains(&mut self, on: bool) {
         self.train.is_on = on && self.config.backend != Backend::Udp(UdpSend::Sendto);
     }

@@ -14,37 +14,44 @@ use crate::words::GateState;
 /// a nap gathers more for the next poll, and so for each wake-up of a follower.
 const QUIET_EVENTS: usize = 4;
 
-/// What a sleeping follower wants to be woken for. Datagrams always wake.
+/// The wake policy of a sleeping follower. A datagram on the socket always wakes it.
+#[doc(alias = "WakePolicy")]
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub enum Patience {
-    /// As soon as the kernel logs or learns anything.
+    /// Wakes as soon as the kernel logs an op or learns of a commit.
     Eager,
-    /// Once this many ops have been logged, or a hole is closed; commits and single ops wait for the timeout.
+    /// Wakes once this many ops are logged or a gap is filled. Commits and fewer ops wait for the timeout.
     Batch(u64),
 }
 
 impl Endpoint {
-    /// Readiness, for an event loop of your own: becomes readable when a datagram arrives or an armed doorbell rings.
+    /// Returns a descriptor for your own event loop. It becomes readable when a datagram arrives or an armed
+    /// doorbell rings.
     ///
-    /// [`Endpoint::arm`] the doorbells before each sleep and [`Endpoint::disarm`] them after it. Without that what the
-    /// kernel did by itself wakes nobody: an op is found at the next timeout, however quick the network is. Under
-    /// tokio `AsyncEndpoint` (feature `tokio`) does both.
+    /// Call [`Endpoint::arm`] before each sleep and [`Endpoint::disarm`] after it. Otherwise packets handled
+    /// in the kernel cause no wake-up, and ops wait for the next timeout. `AsyncEndpoint` (feature `tokio`)
+    /// does both.
     ///
     /// # Panics
-    /// In a simulation, which has no descriptors.
+    ///
+    /// Panics in a simulation, which has no descriptors.
     pub fn fd(&self) -> BorrowedFd<'_> {
         self.wait.as_ref().expect("a simulated endpoint has no descriptor").as_fd()
     }
 
-    /// Makes [`Endpoint::wait`] return when `fd` is readable, too. It must stay open as long as the endpoint, and
-    /// whoever is woken must read it: as long as it is readable no wait sleeps.
+    /// Makes [`Endpoint::wait`] also return when `fd` is readable. Keep `fd` open as long as the endpoint,
+    /// and drain it after waking, because `wait` does not sleep while it is readable.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Io`] if `fd` cannot be added to the epoll set.
     pub fn wake_on(&mut self, fd: BorrowedFd<'_>) -> Result<()> {
         let Some(wait) = &self.wait else { return Ok(()) };
         super::open::watch(wait, fd).map_err(Error::io("epoll_ctl"))
     }
 
-    /// Arms the doorbells, for those who wait on [`Endpoint::fd`] themselves. `false`: there is something to
-    /// poll already, and nothing was armed.
+    /// Arms the doorbells before you wait on [`Endpoint::fd`]. Returns `false`, with nothing armed, if events
+    /// are already pending.
     pub fn arm(&mut self, patience: Patience) -> bool {
         let wake = match self.state {
             GateState::Lead => Wake { on_quorum: self.leader.in_flight() > 0, ..Wake::default() },
@@ -90,13 +97,14 @@ impl Endpoint {
         self.path.disarm();
     }
 
-    /// Something to do came another way than through this endpoint, such as requests of the caller's own process. It counts as events
-    /// when [`Endpoint::wait`] decides whether looking on is worth it ([`busy_poll`](crate::config::EndpointConfig::busy_poll)).
+    /// Records work that arrived outside this endpoint, such as in-process requests. [`Endpoint::wait`]
+    /// counts it as events when it decides whether to [busy-poll](crate::config::EndpointConfig::busy_poll).
     pub fn count_events(&mut self, events: usize) {
         self.events_since_wait += events;
     }
 
-    /// Whether the kernel has counted a quorum that the next poll will tell of, also one with a budget of 0. No system call.
+    /// Returns whether the kernel has counted a quorum that the next poll will report, even with a budget of
+    /// zero. Makes no system call.
     pub fn has_quorum(&self) -> bool {
         self.state == GateState::Lead && self.leader.would_complete(&*self.path)
     }
@@ -125,8 +133,16 @@ impl Endpoint {
         }
     }
 
-    /// All that [`Endpoint::wait`] does before it sleeps, for those who sleep on [`Endpoint::fd`] themselves: sends what is queued,
-    /// looks on for `look_max` at most where that pays, and [arms](Endpoint::arm) the doorbells. `false`: there is something to poll.
+    /// Runs the steps that [`Endpoint::wait`] takes before it sleeps, for callers that wait on
+    /// [`Endpoint::fd`].
+    ///
+    /// Flushes, busy-polls for at most `look_max` if that is worthwhile, and [arms](Endpoint::arm) the
+    /// doorbells. Returns `false` if events are pending.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Io`] if flushing fails.
+    #[doc(alias = "park")]
     pub fn prepare_to_sleep(&mut self, look_max: Duration, patience: Patience) -> Result<bool> {
         self.flush()?;
         if self.wait.is_none() {
@@ -135,13 +151,19 @@ impl Endpoint {
         Ok(!self.look(look_max.min(self.config.busy_poll)) && self.arm(patience))
     }
 
-    /// All that [`Endpoint::wait`] does after it has slept: disarms the doorbells, and looks now and then whether the network has changed.
+    /// Runs the steps that [`Endpoint::wait`] takes after it sleeps: disarms the doorbells, and periodically
+    /// checks for network changes.
+    #[doc(alias = "unpark")]
     pub fn wake_up(&mut self) {
         self.path.disarm();
         self.look_around();
     }
 
-    /// Sends what is queued and sleeps until there is something to poll, or the timeout is over.
+    /// Flushes queued sends and blocks until there is something to poll or `timeout` elapses.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Io`] if sending or waiting fails. A timeout or a signal is not an error.
     pub fn wait(&mut self, timeout: Duration, patience: Patience) -> Result<()> {
         if !self.prepare_to_sleep(timeout, patience)? {
             return Ok(());

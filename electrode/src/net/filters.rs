@@ -9,13 +9,13 @@ use serde::{Deserialize, Serialize};
 
 use super::Netlink;
 
-/// Which way the packets go that a program sees.
+/// The direction of the packets that a program sees.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Direction {
-    /// Into this host.
+    /// Incoming packets.
     Ingress,
-    /// Out of it.
+    /// Outgoing packets.
     Egress,
 }
 

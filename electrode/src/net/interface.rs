@@ -14,22 +14,22 @@ use serde::{Deserialize, Serialize};
 use super::Netlink;
 use crate::error::{Error, Result};
 
-/// Where on an interface an XDP program sits.
+/// Where the XDP program runs.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum XdpMode {
     /// In the driver.
     Native,
-    /// Behind it, in the stack.
+    /// In the network stack, after the driver.
     Generic,
-    /// On the card.
+    /// On the NIC.
     Offloaded,
 }
 
-/// An XDP program that is on an interface, anybody's.
+/// An XDP program attached to an interface, by any process.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct XdpProgram {
-    /// Where it sits.
+    /// Where the XDP program runs.
     pub mode: XdpMode,
     /// Its id, as `bpftool prog` lists it.
     pub id: u32,
@@ -50,14 +50,18 @@ pub struct Interface {
     pub loopback: bool,
     /// Kind of a software device (`veth`, `bridge`, ...); `None` for hardware.
     pub kind: Option<String>,
-    /// It is switched on.
+    /// Whether the interface is up.
     pub up: bool,
-    /// XDP programs that are on it: one, or one a mode.
+    /// The attached XDP programs, at most one per mode.
     pub xdp: Vec<XdpProgram>,
 }
 
 impl Interface {
-    /// All interfaces of this thread's network namespace.
+    /// Lists the interfaces in this thread's network namespace.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Io`] if the netlink request fails.
     pub fn all() -> Result<Vec<Self>> {
         let mut netlink = Netlink::open().map_err(Error::io("netlink socket"))?;
         let answers = netlink
@@ -115,8 +119,13 @@ impl Interface {
         self.loopback || self.kind.as_deref() == Some("dummy")
     }
 
-    /// The interface that carries `addr`, or the one that is named: an address can stand on `lo`, and its packets come by another
-    /// interface.
+    /// Finds the interface called `name`, or else the one that has `addr`. They can differ: an address may be
+    /// assigned to `lo` while its packets arrive on another interface.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Interface`] if `name` does not exist or `addr` is not local; [`Error::Io`] if a netlink
+    /// request fails.
     pub fn find(addr: IpAddr, name: Option<&str>) -> Result<Self> {
         let fail = |reason: String| Error::Interface { addr, name: name.map(str::to_owned), reason };
         let all = Self::all()?;

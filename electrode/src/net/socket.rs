@@ -39,22 +39,22 @@ pub enum Calls {
     Single,
 }
 
-/// What the socket did.
+/// Counters of an endpoint's socket.
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq)]
 pub struct SocketStats {
     /// System calls made.
     pub syscalls: u64,
     /// Datagrams handed to the kernel.
     pub sent: u64,
-    /// Datagrams that the kernel refused: counted as lost, a resend heals them.
+    /// Datagrams that the kernel refused to send. They are treated as packet loss.
     pub send_failed: u64,
-    /// Rows of datagrams that were to leave as one and left one by one, for the kernel did not cut them.
+    /// GSO batches that were sent as single datagrams because the kernel did not segment them.
     pub parted: u64,
-    /// Datagrams, of those handed to the kernel, that a second thread has sent.
+    /// The datagrams in `sent` that the TX thread sent.
     pub sent_beside: u64,
     /// Datagrams received.
     pub received: u64,
-    /// Datagrams too large to be ours.
+    /// Received datagrams too large to be Electrode packets.
     pub oversized: u64,
 }
 

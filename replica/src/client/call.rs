@@ -4,10 +4,15 @@ use std::fmt;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-/// A request: await it, on any runtime, or [`wait`](Self::wait) for it.
+/// A pending request. Await it on any runtime, or block with [`wait`](Self::wait).
 ///
-/// It is sent when it is first polled. Dropped after that, it is executed once or not at all. It does not keep its node or
-/// client alive: hold one until the answer is there.
+/// A read or write does not keep its node or client alive, so hold a handle until it completes.
+///
+/// # Cancel safety
+///
+/// The request is sent when the call is first polled. If the call is dropped before that, nothing is sent. If
+/// it is dropped later, a write is applied at most once and its outcome is unknown. Use a
+/// [`Ticket`](crate::Ticket) to retry safely.
 #[must_use = "the request is not sent until you `.await` it or call `wait`"]
 pub struct Call<T, E>(Pin<Box<dyn Future<Output = Result<T, E>> + Send>>);
 
@@ -16,7 +21,11 @@ impl<T, E> Call<T, E> {
         Self(Box::pin(future))
     }
 
-    /// Blocks this thread until the answer is there. Not for async code, which would stand still.
+    /// Blocks the thread until the request completes. In async code, use `.await` instead.
+    ///
+    /// # Errors
+    ///
+    /// Returns the request's error.
     pub fn wait(self) -> Result<T, E> {
         pollster::block_on(self)
     }

@@ -2,22 +2,23 @@
 
 use super::session::RequestError;
 
-/// A write failed; the variant says what became of it.
+/// A failed write. The variant tells whether the command was applied.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 pub enum WriteError {
-    /// It was not applied, and will not be. Try again, or give up.
+    /// The command was not and will not be applied. It is safe to retry.
     #[error("not applied: {0}")]
     NotApplied(Reason),
-    /// It was applied, and its answer is missing.
+    /// The command was applied, but its response is unavailable.
     #[error("applied, but {0}")]
     Applied(Reason),
-    /// It may have been applied, or not. Look before you repeat it, or write with a [`Ticket`](super::Ticket).
+    /// The command may have been applied, or may still be. Check before retrying, or write with a
+    /// [`Ticket`](super::Ticket).
     #[error("outcome unknown: {0}")]
     Unknown(Reason),
 }
 
 impl WriteError {
-    /// Why.
+    /// Returns the cause.
     pub fn reason(&self) -> &Reason {
         let (Self::NotApplied(reason) | Self::Applied(reason) | Self::Unknown(reason)) = self;
         reason
@@ -44,51 +45,53 @@ impl WriteError {
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Reason {
-    /// It is longer than the group takes.
+    /// The request exceeds the group's size limit.
     #[error("the request of {bytes} bytes exceeds the group's limit of {max}")]
     TooLong {
-        /// Its length.
+        /// The request's size.
         bytes: usize,
-        /// The longest possible.
+        /// The limit.
         max: usize,
     },
-    /// Its value has no serde form.
+    /// The request cannot be serialised.
     #[error("the request cannot be encoded: {0}")]
     Unwritable(String),
-    /// The leader could not read it, for it runs another release or another application; or its application panicked at the question.
+    /// The leader runs a different release or application and cannot decode the request, or the query
+    /// panicked.
     #[error(
         "the leader rejected the request: it cannot decode it (different application version?), or the \
          query panicked"
     )]
     Refused,
-    /// The state is as large as a member can hold, and the command could make it larger.
+    /// The state has reached a member's size limit, and the command could grow it.
     #[error("the group's memory is full: delete data, or raise state_bytes_max on the members")]
     Full,
-    /// No leader took it in time.
+    /// No leader accepted the request in time.
     #[error(
         "no replica accepted the request in time: {0}; check that a majority is running with this \
          cluster.toml"
     )]
     NotServed(&'static str),
-    /// No answer came in time.
+    /// No response arrived in time.
     #[error("no response within {waited_ms} ms; check that a majority is running")]
     TimedOut {
-        /// How long it was waited for.
+        /// The time waited, in milliseconds.
         waited_ms: u64,
     },
-    /// The answer is longer than the group returns, or has no serde form.
+    /// The response is too large or cannot be serialised.
     #[error("the response is too large to return")]
     AnswerTooLong,
-    /// The answer is of another release, or of another application.
+    /// The response cannot be decoded: it is from a different release or application.
     #[error("the response cannot be decoded: {0}")]
     AnswerUnreadable(String),
-    /// The group has not heard of this session for so long that it forgot it.
+    /// The session was inactive and has been evicted from the client table.
+    #[doc(alias = "SessionExpired")]
     #[error("the session was evicted from the client table")]
     Forgotten,
-    /// Its ticket is not the session's latest: the answer is not kept any more.
+    /// The ticket is not the session's latest, so its response is no longer stored.
     #[error("a later write of the same session superseded it")]
     Superseded,
-    /// This node, or client, has ended.
+    /// This node or client has stopped.
     #[error("the node or client has stopped: {0}")]
     Stopped(String),
     /// A local read reached a member that restarted and has not caught up yet.

@@ -27,55 +27,60 @@ const STRAGGLERS: Duration = Duration::from_millis(200);
 /// Progress that differs in its numbers only is told so often.
 const AGAIN: Duration = Duration::from_secs(1);
 
-/// Why members were not changed.
+/// An error from a membership change.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum MembershipError {
-    /// The leader will not do it.
+    /// The change was refused.
     #[error("{0}")]
     Refused(String),
-    /// The time was over. It may still happen.
+    /// The change timed out. It may still complete.
     #[error("the membership change timed out: {0}. It may still complete; repeat the request to find out")]
     TimedOut(String),
-    /// Nobody who could do it answered.
+    /// No leader that supports membership changes responded.
     #[error("no leader responded: check `client status`. Membership changes need version 0.1.1 or later")]
     NoLeader,
-    /// The socket.
+    /// The socket failed.
     #[error("socket: {0}")]
     Io(#[from] io::Error),
 }
 
-/// One of [`Membership::list`].
+/// A member, as returned by [`Membership::list`].
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Member {
-    /// Where it is.
+    /// The member's address.
     pub address: SocketAddr,
-    /// Whether it has a vote.
+    /// `true` for a voter, `false` for a learner.
     pub votes: bool,
-    /// Whether it answered.
+    /// Whether the member responded.
     pub answers: bool,
 }
 
-/// What came of a change.
+/// The outcome of a membership change.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// It is so, and a quorum holds that.
+    /// The change is committed.
     Done,
-    /// A [dry run](Membership::dry_run): it could be done now.
+    /// A [dry run](Membership::dry_run) found that the change is currently possible.
     Possible,
 }
 
-/// Changes the members of a group, from the host of one of them. Each call blocks until it is done, and to repeat it does no harm.
+/// Changes a group's membership. It must run on a member's host.
+///
+/// Each change blocks until it completes, and is idempotent.
+///
+/// # Examples
 ///
 /// ```no_run
 /// # use electrode_replica::{Group, Membership};
 /// let group = Group::load("cluster.toml")?;
 /// let mut members = Membership::connect(&group)?.progress(|waits| eprintln!("{waits}"));
-/// members.move_to(3, "10.0.0.4:7100".parse()?)?; // The next index: a newcomer. Start it there.
+/// members.move_to(3, "10.0.0.4:7100".parse()?)?; // Adds learner 3. Start it at that address.
 /// members.replace(1, 3)?;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
+#[doc(alias = "reconfiguration", alias = "ConfChange")]
 pub struct Membership {
     socket: UdpSocket,
     group: Group,
@@ -91,10 +96,14 @@ impl std::fmt::Debug for Membership {
 }
 
 impl Membership {
-    /// How long a change may take by default: whoever gets a vote fetches the state first.
+    /// The default timeout of a change. It allows for a new voter to fetch the state first.
     pub const TIMEOUT: Duration = Duration::from_secs(600);
 
-    /// Opens a socket. The configuration may be an old one, as long as one member is where it says.
+    /// Opens a socket. The configuration can be outdated, as long as one member's address is correct.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the socket cannot be opened or the key file cannot be loaded.
     pub fn connect(config: &ClusterConfig) -> io::Result<Self> {
         let socket = match config.is_ipv6() {
             true => UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)),
@@ -104,35 +113,44 @@ impl Membership {
         Ok(Self { socket, group, timeout: Self::TIMEOUT, only_tries: false, tell: Box::new(|_| ()) })
     }
 
-    /// Gives up on a change after so long.
+    /// Sets the timeout of each change.
     #[must_use]
     pub fn timeout(self, timeout: Duration) -> Self {
         Self { timeout, ..self }
     }
 
-    /// Only says whether a change could be made.
+    /// If `true`, only checks whether changes are possible.
     #[must_use]
     pub fn dry_run(self, only_tries: bool) -> Self {
         Self { only_tries, ..self }
     }
 
-    /// Has `tell` called with what a change waits for.
+    /// Sets a callback that reports what a change is waiting for.
     #[must_use]
     pub fn progress(self, tell: impl FnMut(&str) + Send + 'static) -> Self {
         Self { tell: Box::new(tell), ..self }
     }
 
-    /// The group, as far as it is known by now.
+    /// Returns the group as currently known.
     pub fn group(&self) -> &Group {
         &self.group
     }
 
-    /// All members by index, as those say who answer; as the configuration says if nobody does.
+    /// Lists all members by index, as the responding members report them. If none responds, the list comes
+    /// from the configuration.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the socket fails.
     pub fn list(&mut self) -> io::Result<Vec<Member>> {
         self.list_within(PATIENCE)
     }
 
-    /// The same, that waits for a first answer for so long.
+    /// Like [`Self::list`], but waits up to `patience` for the first response.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the socket fails.
     pub fn list_within(&mut self, patience: Duration) -> io::Result<Vec<Member>> {
         let mut roll = Roll::new(&self.group);
         let mut deadline = Instant::now() + patience;
@@ -146,17 +164,35 @@ impl Membership {
         Ok(roll.members())
     }
 
-    /// Gives a member a vote, once it has what the others have.
+    /// Promotes a learner to a voter, once it has caught up.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the change is refused, no leader responds, or the socket fails. After
+    /// [`MembershipError::TimedOut`], the change may still complete.
+    #[doc(alias = "promote", alias = "add_voter")]
     pub fn add(&mut self, member: usize) -> Result<Change, MembershipError> {
         self.change_vote(member, true)
     }
 
-    /// Takes a member's vote. It follows until it is stopped.
+    /// Demotes a voter to a learner. It keeps replicating until it is stopped.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the change is refused, no leader responds, or the socket fails. After
+    /// [`MembershipError::TimedOut`], the change may still complete.
+    #[doc(alias = "demote", alias = "remove_voter")]
     pub fn remove(&mut self, member: usize) -> Result<Change, MembershipError> {
         self.change_vote(member, false)
     }
 
-    /// Gives `new` a vote, then takes that of `old`, which may be gone for good.
+    /// Promotes `new`, then demotes `old`, which may be permanently down.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the change is refused, no leader responds, or the socket fails. After
+    /// [`MembershipError::TimedOut`], the change may still complete. If the second step fails, `new` remains
+    /// a voter.
     pub fn replace(&mut self, old: usize, new: usize) -> Result<Change, MembershipError> {
         if old == new {
             return Err(MembershipError::Refused(format!("replica {old} cannot replace itself")));
@@ -170,7 +206,14 @@ impl Membership {
         }
     }
 
-    /// Has all members look for one at another address, once it has stopped where it is. The next index is a newcomer without a vote.
+    /// Changes a member's address, once it has stopped at the old one. With the next unused index, adds a
+    /// learner.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the change is refused, no leader responds, or the socket fails. After
+    /// [`MembershipError::TimedOut`], the change may still complete.
+    #[doc(alias = "add_learner", alias = "learner")]
     pub fn move_to(&mut self, member: usize, address: SocketAddr) -> Result<Change, MembershipError> {
         let (nonce, mut question) = (random_id(), Vec::new());
         ChangePlace { nonce, member: id(member)?, to: Some(address), only_tries: self.only_tries }

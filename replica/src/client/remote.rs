@@ -27,9 +27,29 @@ const REQUESTS_MAX: usize = 1024;
 /// Datagrams, and wishes of callers, taken between two looks at the others.
 const BURST: usize = 64;
 
-/// A client of a replicated [`App`]: the requests of a [`Node`](crate::Node), from outside the group.
+/// A client of a replicated [`App`], for processes that do not run a [`Node`](crate::Node).
 ///
-/// It can be cloned and shared. The last one that is dropped ends its thread.
+/// The handle can be cloned and shared. Dropping the last one stops its background thread.
+///
+/// # Examples
+///
+/// ```no_run
+/// # #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+/// # struct Counter(u64);
+/// # impl electrode_replica::App for Counter {
+/// #     type Command = u64;
+/// #     type Query = ();
+/// #     type Answer = u64;
+/// #     fn apply(&mut self, n: u64, _: electrode_replica::At) -> u64 { self.0 += n; self.0 }
+/// #     fn read(&self, _: ()) -> u64 { self.0 }
+/// # }
+/// use electrode_replica::{Client, Group};
+///
+/// let client = Client::<Counter>::connect(&Group::load("cluster.toml")?)?;
+/// let total = client.write(5).wait()?;
+/// assert!(client.read(()).wait()? >= total);
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
 pub struct Client<A> {
     raw: RawClient,
     app: PhantomData<fn() -> A>,
@@ -48,27 +68,62 @@ impl<A> fmt::Debug for Client<A> {
 }
 
 impl<A: App> Client<A> {
-    /// A client of this group. Opens a socket; nobody is asked yet.
+    /// Opens a socket and starts the client's thread. It does not contact the group yet.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the key file cannot be loaded, or the socket or thread cannot be created.
     pub fn connect(group: &Group) -> io::Result<Self> {
         Ok(Self { raw: RawClient::connect(group)?, app: PhantomData })
     }
 
-    /// Has a command executed: exactly once, whoever leads.
+    /// Replicates a command and returns its response. It is applied exactly once, across retransmissions and
+    /// leader changes.
+    ///
+    /// # Errors
+    ///
+    /// The [`WriteError`] tells whether the command was applied.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the [`Call`] is dropped after its first poll, the command may still be applied, at most once.
+    #[doc(alias = "propose")]
     pub fn write(&self, command: A::Command) -> Call<A::Answer, WriteError> {
         verbs::write::<A>(&self.raw.0.desk, &command, None)
     }
 
-    /// [`Self::write`], exactly once also if this process ends and its next life repeats it.
+    /// Like [`Self::write`], but the command is applied exactly once even if the caller restarts and retries
+    /// with the same ticket.
+    ///
+    /// # Errors
+    ///
+    /// As for `write`. The reason is [`Reason::Superseded`] for an outdated ticket, and [`Reason::Forgotten`]
+    /// for an evicted session.
+    ///
+    /// # Cancel safety
+    ///
+    /// After dropping the call, retry with the same ticket and command to learn the outcome.
     pub fn write_as(&self, ticket: Ticket, command: A::Command) -> Call<A::Answer, WriteError> {
         verbs::write::<A>(&self.raw.0.desk, &command, Some(ticket))
     }
 
-    /// The first [`Ticket`] of a new session.
+    /// Opens a session and returns its first [`Ticket`].
+    ///
+    /// # Errors
+    ///
+    /// As for [`Self::write`]. It is always safe to retry.
     pub fn session(&self) -> Call<Ticket, WriteError> {
         verbs::session(&self.raw.0.desk)
     }
 
-    /// Asks a question. The answer holds everything that was answered before.
+    /// Performs a linearizable read: the response reflects every write that completed before it, through any
+    /// member or client.
+    ///
+    /// # Errors
+    ///
+    /// Returns the [`Reason`], such as a timeout or a rejected query. It is always safe to retry or cancel a
+    /// read.
+    #[doc(alias = "linearizable", alias = "ReadIndex")]
     pub fn read(&self, query: A::Query) -> Call<A::Answer, Reason> {
         verbs::read::<A>(&self.raw.0.desk, &query)
     }
@@ -96,7 +151,11 @@ impl Drop for Inner {
 }
 
 impl RawClient {
-    /// A client of this group. Opens a socket; nobody is asked yet.
+    /// Opens a socket and starts the client's thread. It does not contact the group yet.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the key file cannot be loaded, or the socket or thread cannot be created.
     pub fn connect(group: &Group) -> io::Result<Self> {
         let any: SocketAddr = match group.is_ipv6() {
             true => (Ipv6Addr::UNSPECIFIED, 0).into(),
@@ -120,13 +179,30 @@ impl RawClient {
         Ok(Self(Arc::new(Inner { desk, stop, thread: Some(thread) })))
     }
 
-    /// Has a command executed once.
+    /// Replicates a command and returns its response. It is applied exactly once, across retransmissions and
+    /// leader changes.
+    ///
+    /// # Errors
+    ///
+    /// The [`WriteError`] tells whether the command was applied.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the [`Call`] is dropped after its first poll, the command may still be applied, at most once.
+    #[doc(alias = "propose")]
     pub fn write(&self, command: Vec<u8>) -> Call<Vec<u8>, WriteError> {
         let desk = self.0.desk.clone();
         Call::new(async move { desk.ask(Verb::Write, command, None).await })
     }
 
-    /// Asks a question.
+    /// Performs a linearizable read: the response reflects every write that completed before it, through any
+    /// member or client.
+    ///
+    /// # Errors
+    ///
+    /// Returns the [`Reason`], such as a timeout or a rejected query. It is always safe to retry or cancel a
+    /// read.
+    #[doc(alias = "linearizable", alias = "ReadIndex")]
     pub fn read(&self, query: Vec<u8>) -> Call<Vec<u8>, Reason> {
         let desk = self.0.desk.clone();
         Call::new(async move { desk.ask(Verb::Read, query, None).await.map_err(WriteError::into_reason) })

@@ -4,10 +4,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::wire::message::READ;
 
-/// The right to one write, which can be kept: repeated with the same ticket, by whatever life of the caller, the write is
-/// still executed once, and gives its first answer.
+/// An idempotency token for one write. A retry with the same ticket, even after the caller restarts, returns
+/// the original response without applying the command again.
 ///
-/// Keep it beside the intent before the write. One at a time: the group knows the last write of a session only.
+/// Persist the ticket with the command before you send it. Use one ticket of a session at a time, because the
+/// group remembers only the session's last write.
+#[doc(alias = "idempotency key")]
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(try_from = "Written")]
 pub struct Ticket {
@@ -32,7 +34,7 @@ impl TryFrom<Written> for Ticket {
 }
 
 impl Ticket {
-    /// For the write after this one, once this one is answered.
+    /// Returns the ticket for the next write. Use it only after this write has completed.
     #[must_use]
     pub fn next(self) -> Self {
         Self { number: self.number + 1, ..self }

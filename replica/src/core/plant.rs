@@ -143,7 +143,8 @@ impl Plants {
         Self(self.0 | 1 << plant as u8)
     }
 
-    /// Whether this rule is broken. What ships keeps them all: only a build for the simulation looks.
+    /// Whether this bug is planted. Always `false` outside tests, unless feature `simulation` is enabled.
+    /// `paxos-demo` enables it, but plants bugs only in its simulator.
     pub const fn has(self, plant: Plant) -> bool {
         cfg!(any(test, feature = "simulation")) && self.0 >> (plant as u8) & 1 == 1
     }

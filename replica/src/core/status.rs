@@ -6,16 +6,16 @@ use crate::machine::StateMachine;
 use electrode::types::{OpNumber, ReplicaId, View};
 use serde::{Deserialize, Serialize};
 
-/// What a replica is doing.
+/// A replica's role.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum RoleName {
-    /// Looking for the other members; the gate is frozen.
+    /// In the initial handshake with the other members; the gate is frozen.
     Forming,
-    /// Between two views.
+    /// In a view change (leader election).
     #[serde(rename = "view-change")]
     ViewChange,
-    /// Lost its log and looks for it.
+    /// Recovering a lost or incomplete log from the other members.
     Recovering,
     /// Leader of the view.
     Leader,

@@ -12,8 +12,20 @@ use electrode::abi::MEMBERS_MAX;
 use super::config::hosts::{self, LookUp};
 use super::config::{ClusterConfig, ConfigError, MemberSettings};
 
-/// What members and clients of a group know of each other: the same for all of them. Its fields are those of
-/// [`ClusterConfig`].
+/// The configuration that a group's members and clients share. It dereferences to [`ClusterConfig`].
+///
+/// # Examples
+///
+/// ```no_run
+/// use electrode_replica::Group;
+///
+/// let members = (1..=3).map(|host| ([10, 0, 0, host], 7100).into()).collect();
+/// let group = Group::new(1, members);
+/// std::fs::write("cluster.toml", group.to_toml())?;
+/// assert_eq!(Group::load("cluster.toml")?.replicas.len(), 3);
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+#[doc(alias = "Cluster")]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Group {
     config: ClusterConfig,
@@ -23,12 +35,17 @@ pub struct Group {
 }
 
 impl Group {
-    /// Group `number` of these members, by index, with defaults for everything else.
+    /// Creates the configuration of group `number` from its members' addresses, in index order. All other
+    /// settings have their defaults, including durability `memory`.
     pub fn new(number: u32, members: Vec<SocketAddr>) -> Self {
         ClusterConfig::new(number, members).into()
     }
 
     /// Reads a `cluster.toml`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file is unreadable or invalid, or if a host name does not resolve.
     pub fn load(path: impl AsRef<Path>) -> Result<Self, ConfigError> {
         Self::load_with(path.as_ref(), &mut hosts::system)
     }
@@ -39,8 +56,12 @@ impl Group {
         Ok(Self { config, state_bytes_max, loss_window })
     }
 
-    /// So many members on this machine, in one process or in several, at loopback addresses that nobody else uses: no other
-    /// process makes the same ones, so there is no race for ports. For tests and trials.
+    /// Creates a group on loopback addresses, for tests and experiments in one or several processes. The
+    /// addresses are unique to the calling process, so concurrent tests do not race for ports.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `members` is not 1 to 32, or if no addresses can be bound.
     pub fn loopback(members: u8) -> io::Result<Self> {
         static GROUPS: AtomicU32 = AtomicU32::new(0);
         if !(1..=MEMBERS_MAX).contains(&members.into()) {

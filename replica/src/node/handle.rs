@@ -25,47 +25,72 @@ use crate::machine::{Maker, StateMachine, Verb, message_of};
 
 pub use crate::core::status::RoleName as Role;
 
-/// What a node does.
+/// A node's status.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Status {
-    /// Its index.
+    /// The member's index.
     pub id: u8,
-    /// What it is doing.
+    /// The member's current role.
     pub role: Role,
-    /// Number of the view: a new one for each new leader.
+    /// The view number, which increases with each new leader.
+    #[doc(alias = "term")]
     pub view: u64,
-    /// Who leads, if it knows.
+    /// The leader's index, if known.
     pub leader: Option<u8>,
-    /// Whether the group can go on, as far as this member can tell: as the leader it hears a quorum, as a follower its leader.
+    /// Whether the group appears able to make progress: a leader is in contact with a quorum, or a follower
+    /// with its leader.
     pub quorum: bool,
-    /// Last command that it has applied, by number in the log.
+    /// The op number of the last applied command.
     pub applied: u64,
-    /// Why it ended, if it did.
+    /// The error that stopped the node, if any.
     pub stopped: Option<Arc<Stopped>>,
 }
 
-/// Why a node ended by itself.
+/// The error that stopped a node.
 #[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum Stopped {
-    /// It could not go on.
+    /// The replica hit a fatal error.
     #[error(transparent)]
     Failed(#[from] DriverError),
     /// The application panicked.
     #[error("the application panicked at op {op}: {message}")]
     Panicked {
-        /// The op that it applied, or would have applied next.
+        /// The op being applied, or the next one to apply.
         op: u64,
-        /// What it said.
+        /// The panic message.
         message: String,
     },
 }
 
 /// A member of a group that replicates an [`App`].
 ///
-/// It is a thread of its own; this is a handle to it, which can be cloned and shared. When the last one is dropped the member
-/// ends, and nothing stays attached. It prints nothing and handles no signal. Several can live in one process.
+/// The replica runs on its own thread, and this handle can be cloned and shared. Dropping the last handle
+/// stops the replica and detaches its eBPF programs. A node prints nothing and handles no signals. One
+/// process can run several nodes.
+///
+/// # Examples
+///
+/// ```no_run
+/// # #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+/// # struct Counter(u64);
+/// # impl electrode_replica::App for Counter {
+/// #     type Command = u64;
+/// #     type Query = ();
+/// #     type Answer = u64;
+/// #     fn apply(&mut self, n: u64, _: electrode_replica::At) -> u64 { self.0 += n; self.0 }
+/// #     fn read(&self, _: ()) -> u64 { self.0 }
+/// # }
+/// use electrode_replica::{Group, Node};
+///
+/// let node = Node::<Counter>::builder(Group::loopback(1)?, 0).start()?;
+/// node.write(5).wait()?;
+/// assert_eq!(node.read(()).wait()?, 5);
+/// node.stop().wait()?;
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+#[doc(alias = "Replica")]
 pub struct Node<A> {
     raw: RawNode,
     app: PhantomData<fn() -> A>,
@@ -90,67 +115,110 @@ impl<A> From<RawNode> for Node<A> {
 }
 
 impl<A: App> Node<A> {
-    /// Member `id` of this group.
+    /// Returns a builder for member `id` of `group`.
     pub fn builder(group: Group, id: u8) -> Builder<Self> {
         Builder::new(group, id, Maker::new(|| Box::new(Typed(A::default())) as Box<dyn StateMachine>))
     }
 
-    /// Has a command executed: exactly once, whoever leads.
+    /// Replicates a command and returns its response. It is applied exactly once, across retransmissions and
+    /// leader changes.
+    ///
+    /// # Errors
+    ///
+    /// The [`WriteError`] tells whether the command was applied.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the [`Call`] is dropped after its first poll, the command may still be applied, at most once.
+    #[doc(alias = "propose")]
     pub fn write(&self, command: A::Command) -> Call<A::Answer, WriteError> {
         verbs::write::<A>(&self.raw.0.desk, &command, None)
     }
 
-    /// [`Self::write`], exactly once also if this process ends and its next life repeats it.
+    /// Like [`Self::write`], but the command is applied exactly once even if the caller restarts and retries
+    /// with the same ticket.
+    ///
+    /// # Errors
+    ///
+    /// As for `write`. The reason is [`Reason::Superseded`] for an outdated ticket, and [`Reason::Forgotten`]
+    /// for an evicted session.
+    ///
+    /// # Cancel safety
+    ///
+    /// After dropping the call, retry with the same ticket and command to learn the outcome.
     pub fn write_as(&self, ticket: Ticket, command: A::Command) -> Call<A::Answer, WriteError> {
         verbs::write::<A>(&self.raw.0.desk, &command, Some(ticket))
     }
 
-    /// The first [`Ticket`] of a new session.
+    /// Opens a session and returns its first [`Ticket`].
+    ///
+    /// # Errors
+    ///
+    /// As for [`Self::write`]. It is always safe to retry.
     pub fn session(&self) -> Call<Ticket, WriteError> {
         verbs::session(&self.raw.0.desk)
     }
 
-    /// Asks a question. The answer holds everything that was answered before, whichever member was asked: it is linearizable.
+    /// Performs a linearizable read: the response reflects every write that completed before it, through any
+    /// member or client.
+    ///
+    /// # Errors
+    ///
+    /// Returns the [`Reason`], such as a timeout or a rejected query. It is always safe to retry or cancel a
+    /// read.
+    #[doc(alias = "linearizable", alias = "ReadIndex")]
     pub fn read(&self, query: A::Query) -> Call<A::Answer, Reason> {
         verbs::read::<A>(&self.raw.0.desk, &query)
     }
 
-    /// Asks this member alone, which answers at once from the state that it has: it may be old.
+    /// Reads this member's state without contacting the others. The response may be stale.
     ///
-    /// After a restart, this fails with [`Reason::NotLoaded`] until the member has rejoined the group and applied its log.
+    /// # Errors
+    ///
+    /// Returns the [`Reason`]. After a restart it is [`Reason::NotLoaded`] until the member has rejoined the
+    /// group and applied its log.
+    #[doc(alias = "stale_read")]
     pub fn read_local(&self, query: A::Query) -> Call<A::Answer, Reason> {
         verbs::read_local::<A>(&self.raw.0.desk, &query)
     }
 }
 
 impl<A> Node<A> {
-    /// What it is doing.
+    /// Returns the node's current status.
     pub fn status(&self) -> Status {
         self.raw.status()
     }
 
-    /// Whether the kernel does its part, and if not, why.
+    /// Returns the backend in use and, if it is not eBPF, the reason.
     pub fn choice(&self) -> &Choice {
         self.raw.choice()
     }
 
-    /// Has the group's key file read again. If it is refused a notice says why, and the keys stay as they were.
+    /// Requests a reload of the key file. If the file is rejected, a notice reports why and the keys are
+    /// unchanged.
+    #[doc(alias = "reload_keys")]
     pub fn renew_keys(&self) {
         self.raw.renew_keys();
     }
 
-    /// Tells when that changes.
+    /// Subscribes to status changes.
     pub fn watch(&self) -> Watch {
         self.raw.watch()
     }
 
-    /// [`RawNode::stop`].
+    /// Shuts this member down gracefully; see [`RawNode::stop`].
+    ///
+    /// # Errors
+    ///
+    /// Returns the cause if the node had already failed.
+    #[doc(alias = "shutdown")]
     pub fn stop(self) -> Call<(), Arc<Stopped>> {
         self.raw.stop()
     }
 }
 
-/// A member of a group that replicates a [`StateMachine`].
+/// A member of a group that replicates a [`StateMachine`]. It is the byte-level counterpart of [`Node`]; see
+/// the trait for an example.
 #[derive(Clone, Debug)]
 pub struct RawNode(Arc<Inner>);
 
@@ -187,7 +255,7 @@ impl Drop for Inner {
 }
 
 impl RawNode {
-    /// Member `id` of this group; `machine` makes one as it is before the first command.
+    /// Returns a builder for member `id` of `group`. `machine` creates a state machine in its initial state.
     pub fn builder<M: StateMachine>(
         group: Group,
         id: u8,
@@ -235,51 +303,84 @@ impl RawNode {
         Ok(Self(Arc::new(Inner { desk, status, applied, choice, renew_keys, stop, hurry, thread })))
     }
 
-    /// Has a command executed: exactly once, whoever leads.
+    /// Replicates a command and returns its response. It is applied exactly once, across retransmissions and
+    /// leader changes.
+    ///
+    /// # Errors
+    ///
+    /// The [`WriteError`] tells whether the command was applied.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the [`Call`] is dropped after its first poll, the command may still be applied, at most once.
+    #[doc(alias = "propose")]
     pub fn write(&self, command: Vec<u8>) -> Call<Vec<u8>, WriteError> {
         let desk = self.0.desk.clone();
         Call::new(async move { desk.ask(Verb::Write, command, None).await })
     }
 
-    /// Asks a question. The answer holds everything that was answered before, whichever member was asked: it is linearizable.
+    /// Performs a linearizable read: the response reflects every write that completed before it, through any
+    /// member or client.
+    ///
+    /// # Errors
+    ///
+    /// Returns the [`Reason`], such as a timeout or a rejected query. It is always safe to retry or cancel a
+    /// read.
+    #[doc(alias = "linearizable", alias = "ReadIndex")]
     pub fn read(&self, query: Vec<u8>) -> Call<Vec<u8>, Reason> {
         let desk = self.0.desk.clone();
         Call::new(async move { desk.ask(Verb::Read, query, None).await.map_err(WriteError::into_reason) })
     }
 
-    /// Asks this member alone, which answers at once from the state that it has: it may be old.
+    /// Reads this member's state without contacting the others. The response may be stale.
     ///
-    /// After a restart, this fails with [`Reason::NotLoaded`] until the member has rejoined the group and applied its log.
+    /// # Errors
+    ///
+    /// Returns the [`Reason`]. After a restart it is [`Reason::NotLoaded`] until the member has rejoined the
+    /// group and applied its log.
+    #[doc(alias = "stale_read")]
     pub fn read_local(&self, query: Vec<u8>) -> Call<Vec<u8>, Reason> {
         let desk = self.0.desk.clone();
         Call::new(async move { desk.look(query).await })
     }
 
-    /// What it is doing.
+    /// Returns the node's current status.
     pub fn status(&self) -> Status {
         let applied = self.0.applied.load(Ordering::Relaxed);
         Status { applied, ..self.0.status.borrow().clone() }
     }
 
-    /// Whether the kernel does its part, and if not, why.
+    /// Returns the backend in use and, if it is not eBPF, the reason.
     pub fn choice(&self) -> &Choice {
         &self.0.choice
     }
 
-    /// Has the group's key file read again. If it is refused a notice says why, and the keys stay as they were.
+    /// Requests a reload of the key file. If the file is rejected, a notice reports why and the keys are
+    /// unchanged.
+    #[doc(alias = "reload_keys")]
     pub fn renew_keys(&self) {
         self.0.renew_keys.store(true, Ordering::Relaxed);
         self.0.desk.counter.bell.ring();
     }
 
-    /// Tells when that changes.
+    /// Subscribes to status changes.
     pub fn watch(&self) -> Watch {
         Watch { status: self.0.status.clone(), applied: Arc::clone(&self.0.applied) }
     }
 
-    /// Ends this member, whoever else holds a handle, and waits until nothing of it is left. The group goes on without it: a
-    /// leader gives its place to another member first, which takes milliseconds, and as long as an election at most. (Dropping
-    /// the last handle does not wait for that.) An error says why it had ended before.
+    /// Shuts this member down, even if other handles exist, and waits until its resources are released.
+    ///
+    /// A leader first transfers leadership. That usually takes milliseconds, and at most as long as an
+    /// election. Dropping the last handle does not wait for the transfer.
+    ///
+    /// # Errors
+    ///
+    /// Returns the cause if the node had already failed.
+    ///
+    /// # Cancel safety
+    ///
+    /// The shutdown starts at the first poll, and continues if the call is dropped.
+    #[doc(alias = "shutdown", alias = "leadership transfer")]
     pub fn stop(self) -> Call<(), Arc<Stopped>> {
         Call::new(async move {
             self.0.stop.store(true, Ordering::Relaxed);
@@ -296,7 +397,7 @@ impl RawNode {
     }
 }
 
-/// Follows what a node does.
+/// A subscription to a node's status changes.
 #[derive(Clone, Debug)]
 pub struct Watch {
     status: watch::Receiver<Status>,
@@ -304,8 +405,12 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// Waits until role, view, leader or quorum differ from what was seen last. The latest state always comes; those between may be
-    /// skipped. `None` once the node is gone.
+    /// Waits until the role, view, leader or quorum contact changes. It always delivers the latest status,
+    /// but may skip intermediate ones. Returns `None` once the node has stopped.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe: dropping the future does not mark a change as seen.
     pub async fn changed(&mut self) -> Option<Status> {
         self.status.changed().await.ok()?;
         let applied = self.applied.load(Ordering::Relaxed);

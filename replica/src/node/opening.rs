@@ -28,13 +28,13 @@ pub enum OpenError {
     NoSuchMember {
         /// The index.
         id: u8,
-        /// Members in it.
+        /// The number of configured members.
         members: usize,
     },
-    /// A durability that needs a directory.
+    /// The durability mode needs a data directory, but none was set.
     #[error("durability {0} needs a data directory")]
     NoDirectory(Durability),
-    /// The key file is wrong.
+    /// The key file is unreadable or invalid.
     #[error(transparent)]
     KeyFile(#[from] KeyFileError),
     /// The data directory is unusable.
@@ -43,13 +43,13 @@ pub enum OpenError {
     /// The endpoint could not be opened.
     #[error(transparent)]
     Endpoint(#[from] electrode::Error),
-    /// It cannot begin with what it is told, or with what it remembers.
+    /// The configuration or the stored state is invalid.
     #[error(transparent)]
     Start(#[from] StartError),
-    /// It was stopped by what it met first.
+    /// The replica hit a fatal error while starting.
     #[error(transparent)]
     Driver(#[from] DriverError),
-    /// Its thread, or the descriptor that wakes it.
+    /// The replica's thread or its wake-up descriptor could not be created.
     #[error("cannot start the replica's thread: {0}")]
     Thread(std::io::Error),
 }

@@ -47,7 +47,7 @@ pub enum RecoveryError {
     /// These voters did not respond, and the others are a quorum.
     #[error("voters {0:?} do not respond, and may hold writes that the others lack")]
     Missing(ReplicaSet),
-    /// These voters did not respond, and the others are no quorum.
+    /// These voters did not respond, and the others do not form a quorum.
     #[error("voters {0:?} do not respond, and the others do not form a quorum")]
     NoQuorum(ReplicaSet),
     /// This voter has applied ops that the best log lacks.
@@ -72,6 +72,7 @@ impl Membership {
     ///
     /// # Errors
     /// Nothing has changed, except after [`RecoveryError::TimedOut`] and [`RecoveryError::Io`]. The call can be repeated.
+    #[doc(alias = "disaster recovery")]
     pub fn recover(&mut self, without_missing: bool) -> Result<Option<Recovery>, RecoveryError> {
         let members = self.list()?.len();
         let (mut seen, start) = (Responses::new(), Instant::now());

@@ -16,15 +16,16 @@ const PAUSE: Duration = Duration::from_secs(60);
 /// Sentences remembered.
 const SAID_MAX: usize = 32;
 
-/// Hears what an operator should know.
+/// A callback that receives log messages.
 pub type Operator = dyn FnMut(Notice<'_>) + Send;
 
-/// Something that an operator should know.
+/// A log message for the operator.
+#[doc(alias = "Event")]
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub enum Notice<'a> {
-    /// All is well.
+    /// An informational event.
     News(&'a str),
-    /// Something is wrong, and the member goes on.
+    /// A problem that does not stop the member.
     Warning(&'a str),
 }
 
