@@ -33,7 +33,7 @@ const PATIENCE: Duration = Duration::from_secs(10);
 pub enum CopyError {
     /// No answer, or none any more.
     #[error(
-        "replica {0} does not answer: check that it is running, is version 0.1.1 or later, and has not \
+        "replica {0} does not respond: check that it is running, is version 0.1.1 or later, and has not \
          lost its state"
     )]
     Silent(usize),

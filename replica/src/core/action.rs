@@ -217,7 +217,7 @@ pub enum Warning {
     },
     /// A member should have answered long ago.
     #[error(
-        "replica {member} does not answer: check that it is running, that firewalls allow UDP in both \
+        "replica {member} does not respond: check that it is running, that firewalls allow UDP in both \
          directions, and that no IPsec policy lacks a key (`ip xfrm policy`)"
     )]
     Silent {

@@ -44,7 +44,7 @@ pub enum Waits {
     #[error("waiting for a view that supports membership changes")]
     View,
     /// Who gets a vote says something.
-    #[error("replica {0} does not answer yet: start it if it is not running")]
+    #[error("replica {0} does not respond yet: start it if it is not running")]
     Answer(ReplicaId),
     /// Some member may not understand.
     #[error("replica {0} has not reported support for this change: upgrade it if it runs an older version")]

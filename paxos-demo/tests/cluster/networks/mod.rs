@@ -55,7 +55,7 @@ fn a_member_that_cannot_be_reached(backend: BackendChoice) {
     let cut = (leader + 1) % MEMBERS;
     under_load(cluster.client().unwrap(), || {
         ip(&cluster, cut, "link set eth0 down");
-        hear(&cluster, leader, &format!("replica {cut} does not answer"));
+        hear(&cluster, leader, &format!("replica {cut} does not respond"));
         hear(&cluster, leader, &cluster.config().replicas[cut].to_string());
         ip(&cluster, cut, "link set eth0 up");
         hear(&cluster, leader, &format!("replica {cut} is reachable again"));
@@ -82,13 +82,13 @@ fn a_closed_port_is_named(backend: BackendChoice) {
     );
     under_load(cluster.client().unwrap(), || {
         nft(&cluster, closed, &shut);
-        hear(&cluster, leader, &format!("replica {closed} does not answer"));
+        hear(&cluster, leader, &format!("replica {closed} does not respond"));
         cluster.kill(closed).unwrap();
         cluster.restart(closed).unwrap();
         hear(
             &cluster,
             closed,
-            "does not answer: check that it is running, that firewalls allow UDP in both directions",
+            "does not respond: check that it is running, that firewalls allow UDP in both directions",
         );
         hear(
             &cluster,

@@ -28,7 +28,7 @@ fn a_leader_names_who_does_not_answer_and_who_is_back() {
     let mut leader = leading(3);
     assert_eq!(told_until(&mut leader, 0, 2900, &[1]), [""; 0], "a restart takes that long");
     let told = told_until(&mut leader, 2900, 60_000, &[1]);
-    assert!(told.len() == 1 && told[0].contains("replica 2 does not answer"), "{told:?}");
+    assert!(told.len() == 1 && told[0].contains("replica 2 does not respond"), "{told:?}");
     assert_eq!(told_until(&mut leader, 60_000, 70_000, &[1, 2]), ["replica 2 is reachable again"]);
     assert_eq!(told_until(&mut leader, 70_000, 80_000, &[1]).len(), 1, "once more");
 }
@@ -38,7 +38,7 @@ fn a_group_that_does_not_form_says_who_is_missing() {
     let mut alone = Replica::new(0, config(1, 3)).unwrap();
     let told = told_until(&mut alone, 0, 60_000, &[]);
     for member in [0, 2] {
-        let silent = format!("replica {member} does not answer");
+        let silent = format!("replica {member} does not respond");
         assert_eq!(told.iter().filter(|told| told.contains(&silent)).count(), 1, "{told:?}");
     }
 }
@@ -61,7 +61,7 @@ fn a_follower_leaves_who_is_missing_to_its_leader() {
 fn who_is_missing_stays_so_between_two_views() {
     let mut leader = leading_with(ReplicaConfig { observers: 1, ..config(0, 3) });
     let told = told_until(&mut leader, 0, 20_000, &[1, 2]);
-    assert!(told.len() == 1 && told[0].contains("replica 3 does not answer"), "{told:?}");
+    assert!(told.len() == 1 && told[0].contains("replica 3 does not respond"), "{told:?}");
     from(&mut leader, 20_000 * MS, 1, left(3));
     assert!(!leader.is_leading());
     let told = told_until(&mut leader, 20_000, 25_000, &[1, 2]);
@@ -83,7 +83,7 @@ fn a_view_that_ends_says_why() {
 fn a_follower_that_is_cut_off_names_its_leader() {
     let mut alone = follower(1, 3);
     let told = told_until(&mut alone, 0, 60_000, &[]);
-    assert!(told.len() == 1 && told[0].contains("replica 0 does not answer"), "{told:?}");
+    assert!(told.len() == 1 && told[0].contains("replica 0 does not respond"), "{told:?}");
     assert!(alone.is_silent(id(0)) && !alone.is_silent(id(2)), "nothing is expected of the others");
     // The kernel may hear it where the process does not.
     alone.on_leader_heard(60_000 * MS);
