@@ -47,7 +47,7 @@ impl Claim {
     fn new(path: &Path) -> Result<Self, ClusterError> {
         let failed = |action: &str| ClusterError::system(format!("{action} {}", path.display()));
         if path.exists() && !path.is_dir() {
-            let reason = "it is a file; give a directory, or one that is still to be made, with --data-dir";
+            let reason = "it is a file; specify an existing or new directory with --data-dir";
             return Err(failed("use the data directory")(io::Error::new(
                 io::ErrorKind::NotADirectory,
                 reason,
