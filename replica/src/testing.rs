@@ -1,4 +1,4 @@
-//! For the tests of an [`App`].
+//! Test helpers for an [`App`].
 
 use std::time::Duration;
 
@@ -16,8 +16,23 @@ const PAUSE: Duration = Duration::from_millis(5);
 /// Of the group's clock, before the first command.
 const TIME_MS: u64 = 1_700_000_000_000;
 
-/// Checks that [`App::apply`] does the same everywhere: applies `commands` to a state, and then to copies that live elsewhere in
-/// memory and go through a snapshot every few commands, as members do that come back.
+/// Checks that [`App::apply`] is deterministic.
+///
+/// Applies `commands` to a state, and then to copies at other memory addresses. The copies are restored from
+/// a snapshot every few commands, like members that restart.
+///
+/// This detects dependence on `HashMap` order, random numbers, process-wide counters, memory addresses,
+/// unserialised fields, and clocks finer than a second. It also detects a state that cannot be decoded, and a
+/// clone that shares mutable state with its original. It tests only the given commands, so pass many of every
+/// kind.
+///
+/// # Panics
+///
+/// Panics with the number, counted from 1, of the first command after which responses or states differ.
+/// States are compared in encoded form, so use `BTreeMap` and `BTreeSet` instead of `HashMap` and `HashSet`,
+/// whose order varies.
+///
+/// # Examples
 ///
 /// ```
 /// # use electrode_replica::{App, At};
@@ -42,18 +57,10 @@ const TIME_MS: u64 = 1_700_000_000_000;
 /// # }
 /// electrode_replica::testing::same::<Visits>(["home", "news", "home"].map(String::from));
 /// ```
-///
-/// It finds the order of a `HashMap`, random numbers, counters and addresses of the process, fields that are not stored, and
-/// clocks, but for those that only tell whole seconds. It finds them in the commands that it gets: let these be many, of every kind.
-///
-/// It also finds a state that cannot be decoded, and a clone that shares mutable state with its original.
-///
-/// # Panics
-/// With the number of the first command, from 1, after which the answers or the states differ. States are compared as they are
-/// stored, and a `HashMap` or `HashSet` is stored in another order each time: take a `BTreeMap` or `BTreeSet`.
+#[doc(alias = "deterministic")]
 #[track_caller]
 pub fn same<A: App>(commands: impl IntoIterator<Item = A::Command>) {
-    let encode = |command| Typed::<A>::encode_command(&command).expect("a command can be written");
+    let encode = |command| Typed::<A>::encode_command(&command).expect("cannot encode a command");
     let commands: Vec<Vec<u8>> = commands.into_iter().map(encode).collect();
     // It stays where it is until the copy is done, so nothing of that has the same address.
     let mut state = Typed(A::default());
@@ -68,11 +75,16 @@ pub fn same<A: App>(commands: impl IntoIterator<Item = A::Command>) {
     }
 }
 
-/// Checks that [`App::changes`] names whatever a command changes: applies `commands`, and asks all `queries` after each. An answer whose
-/// [`App::ground`] was not named has to be the one that it was before.
+/// Checks that [`App::changes`] misses no cache invalidation.
+///
+/// Applies `commands` and runs all `queries` after each one. A response must stay the same unless its cache
+/// key ([`App::ground`]) was invalidated.
 ///
 /// # Panics
-/// With the number of the first command, from 1, that changes an answer and does not say so.
+///
+/// Panics with the number, counted from 1, of the first command that changes a response without invalidating
+/// it.
+#[doc(alias = "invalidations")]
 #[track_caller]
 pub fn repeats<A: App>(
     commands: impl IntoIterator<Item = A::Command>,
@@ -82,7 +94,7 @@ pub fn repeats<A: App>(
         .into_iter()
         .map(|query| {
             let mut bytes = Vec::new();
-            pack(&query, &mut bytes).expect("a query can be written");
+            pack(&query, &mut bytes).expect("cannot encode a query");
             bytes
         })
         .collect();
@@ -93,7 +105,7 @@ pub fn repeats<A: App>(
         (state.ground(query).map(Ground::rests), answer)
     };
     for (number, command) in (1..).zip(commands) {
-        let command = Typed::<A>::encode_command(&command).expect("a command can be written");
+        let command = Typed::<A>::encode_command(&command).expect("cannot encode a command");
         let before: Vec<_> = queries.iter().map(|query| ask(&state, query)).collect();
         let mut changes = Changes::default();
         state.changes(&command, &mut changes);
@@ -106,7 +118,8 @@ pub fn repeats<A: App>(
             let (_, now) = ask(&state, query);
             assert!(
                 !rests.is_some_and(stays) || now == answer,
-                "command {number} changes the answer to {} from {} to {}, and names nothing that it rests on",
+                "command {number} changes the response to {} from {} to {}, but does not invalidate its \
+                 cache key",
                 readable(query),
                 readable(&answer),
                 readable(&now)
@@ -125,14 +138,14 @@ fn compare<A: App>(commands: &[Vec<u8>], outcomes: &[Outcome]) {
         let again = apply(&mut copy, number, command);
         assert!(
             first.answer == again.answer,
-            "command {number} is answered with {}, and on a copy of the state with {}",
+            "command {number} is not deterministic: it returns {}, but {} on a copy of the state",
             readable(&first.answer),
             readable(&again.answer)
         );
         assert!(
             first.state == again.state,
-            "command {number} makes another state of a copy. A HashMap or HashSet in it does, for its order is another one \
-             in each copy: take a BTreeMap or BTreeSet"
+            "command {number} produces a different state on a copy. If the state contains a HashMap or \
+             HashSet, whose order differs between copies, use a BTreeMap or BTreeSet"
         );
     }
 }
@@ -149,7 +162,7 @@ fn apply_with_snapshots<A: App>(state: &mut Typed<A>, number: usize, command: &[
          mutable state through Arc<RwLock<_>>, Arc<Mutex<_>> or atomics"
     );
     if let Err(error) = unpack::<A>(&mut &stored(state, number)[..]) {
-        panic!("the state after command {number} is stored and cannot be restored: {error}");
+        panic!("the snapshot after command {number} cannot be restored: {error}");
     }
     outcome
 }
@@ -166,7 +179,7 @@ fn apply<A: App>(state: &mut Typed<A>, number: usize, command: &[u8]) -> Outcome
     let op = number as u64;
     let mut answer = Vec::new();
     if let Err(halt) = state.apply(command, At::new(op, TIME_MS + op), &mut answer) {
-        panic!("command {number} cannot be read once it is written: {halt}");
+        panic!("command {number} cannot be decoded after encoding: {halt}");
     }
     Outcome { answer, state: Chain::default().bytes(&stored(state, number)).value() }
 }
@@ -175,7 +188,7 @@ fn apply<A: App>(state: &mut Typed<A>, number: usize, command: &[u8]) -> Outcome
 fn stored<A: App>(state: &Typed<A>, number: usize) -> Vec<u8> {
     let mut bytes = Vec::new();
     if let Err(error) = pack(&state.0, &mut bytes) {
-        panic!("the state cannot be stored at command {number}: {error}");
+        panic!("the state cannot be encoded at command {number}: {error}");
     }
     bytes
 }
@@ -184,7 +197,7 @@ fn stored<A: App>(state: &Typed<A>, number: usize) -> Vec<u8> {
 fn restored<A: App>(state: &Typed<A>, number: usize) -> Typed<A> {
     match unpack(&mut &stored(&state.clone(), number)[..]) {
         Ok(state) => Typed(state),
-        Err(error) => panic!("the state before command {number} is stored and cannot be restored: {error}"),
+        Err(error) => panic!("the snapshot before command {number} cannot be restored: {error}"),
     }
 }
 
@@ -259,13 +272,13 @@ mod tests {
     #[test]
     fn the_order_of_a_hash_map_is_found() {
         let complaint = complaint(4, Command::First);
-        assert!(complaint.starts_with("command 5 is answered with "), "{complaint}");
+        assert!(complaint.starts_with("command 5 is not deterministic: it returns "), "{complaint}");
     }
 
     #[test]
     fn a_clock_in_the_state_is_found() {
         let complaint = complaint(7, Command::Time);
-        assert!(complaint.starts_with("command 8 makes another state"), "{complaint}");
+        assert!(complaint.starts_with("command 8 produces a different state"), "{complaint}");
     }
 
     #[test]
@@ -273,7 +286,7 @@ mod tests {
         let commands = [Command::Count, Command::Count, Command::Count];
         let panic = catch_unwind(|| same::<Numbers>(commands)).unwrap_err();
         let complaint = panic.downcast_ref::<String>().expect("it names the command");
-        assert_eq!(complaint, "command 3 is answered with 3, and on a copy of the state with 1");
+        assert_eq!(complaint, "command 3 is not deterministic: it returns 3, but 1 on a copy of the state");
     }
     /// Counts by name; `named`: and says of which.
     #[derive(Clone, Default, Serialize, Deserialize)]
@@ -307,6 +320,6 @@ mod tests {
         repeats::<Counts<true>>(names(), names());
         let panic = catch_unwind(|| repeats::<Counts<false>>(names(), names())).unwrap_err();
         let complaint = panic.downcast_ref::<String>().expect("it names the command");
-        assert!(complaint.starts_with("command 1 changes the answer to \"a\" from 0 to 1"), "{complaint}");
+        assert!(complaint.starts_with("command 1 changes the response to \"a\" from 0 to 1"), "{complaint}");
     }
 }

@@ -29,14 +29,14 @@ use crate::types::{Epoch, OpNumber, ReplicaId, View};
 use crate::wire::Origin;
 use crate::words::GateState;
 
-/// Which backend runs and why.
+/// The backend and hook that an endpoint uses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Choice {
     /// `ebpf`, `udp`, `udp-sendto` or `udp-multicast`.
     pub backend: &'static str,
     /// `tc`, `xdp`, `xdp-generic`, or `none`.
     pub hook: &'static str,
-    /// Why this backend or hook, where it was not asked for.
+    /// Why this backend or hook was chosen, if the choice was automatic.
     pub reason: Option<String>,
 }
 
@@ -48,17 +48,28 @@ impl fmt::Display for Choice {
 }
 
 impl Endpoint {
-    /// Opens the endpoint with its gate frozen. [`Backend::Auto`] takes the kernel's fast path if it can be
-    /// had and sockets otherwise; [`Endpoint::choice`] tells.
+    /// Opens an endpoint with its gate frozen.
     ///
-    /// Only this needs capabilities ([`crate::privileges::NEEDED`], and with sockets none): once the endpoint is
-    /// open, all may be dropped ([`crate::privileges::drop_all`]), and it works and closes as before.
+    /// [`Backend::Auto`] uses eBPF if available, and UDP sockets otherwise; see [`Endpoint::choice`]. Only
+    /// opening needs capabilities ([`crate::privileges::NEEDED`]), and only for eBPF. The endpoint still
+    /// works and closes normally after [`crate::privileges::drop_all`].
+    ///
+    /// # Errors
+    ///
+    /// - [`Error::Config`] if the configuration is invalid.
+    /// - [`Error::Bind`] or [`Error::Interface`] if the address or interface is unusable.
+    /// - [`Error::Unavailable`] or [`Error::Kernel`] if eBPF is required but cannot be loaded or attached.
+    /// - [`Error::Io`] if another system call fails.
     pub fn open(config: EndpointConfig) -> Result<Self> {
         Self::open_on(config, None, Interface::carrying)
     }
 
     /// [`Endpoint::open`] followed by [`Endpoint::keep_log`], except that an unusable `log` directory is refused before any program
     /// is attached.
+    ///
+    /// # Errors
+    ///
+    /// Returns the errors of both methods.
     pub fn open_with_pinned_log(config: EndpointConfig, log: &Path) -> Result<Self> {
         let mut endpoint = Self::open_on(config, Some(log), Interface::carrying)?;
         endpoint.keep_log(log)?;
@@ -203,7 +214,11 @@ fn bind(addr: SocketAddr, calls: Calls) -> Result<BatchSocket> {
 }
 
 impl Interface {
-    /// The interface by which an endpoint with this configuration would reach the other members.
+    /// Returns the interface through which an endpoint with this configuration would reach its peers.
+    ///
+    /// # Errors
+    ///
+    /// See [`Self::find`].
     pub fn carrying(config: &EndpointConfig) -> Result<Self> {
         let ip = config.addr().ip();
         match Self::find(ip, config.interface.as_deref())? {
@@ -271,12 +286,12 @@ fn ebpf(
     let mut peers = config.peers().iter().map(|peer| config.members[peer.index()]);
     if let Some(local) = peers.find(|peer| is_local(config.addr(), *peer)) {
         return Err(unavailable(
-            format!("member {local} is on this host, whose own traffic meets no hook"),
-            "put members in network namespaces (paxos-demo cluster does), or use backend udp",
+            format!("member {local} is on this host, and local traffic bypasses the eBPF hooks"),
+            "put members in separate network namespaces (as `paxos-demo cluster` does), or use backend udp",
         ));
     }
     if !interface.ethernet {
-        let reason = format!("{} carries no Ethernet frames", interface.name);
+        let reason = format!("{} is not an Ethernet interface", interface.name);
         return Err(unavailable(reason, "use an Ethernet-like interface, or backend udp"));
     }
     if let Some(missing) = crate::probe::missing() {
@@ -284,7 +299,7 @@ fn ebpf(
     }
     if crate::clock::is_shifted() {
         return Err(unavailable(
-            "this process is in a time namespace whose clock is not that of the kernel's programs".into(),
+            "this process is in a time namespace, so its clock differs from that of the eBPF programs".into(),
             "start it in the host's time namespace, or use backend udp",
         ));
     }
@@ -330,7 +345,7 @@ pub(super) fn multicast_options(socket: &BatchSocket, addr: IpAddr, interface: &
             }
         }
     };
-    set().map_err(Error::io("multicast options of the socket"))
+    set().map_err(Error::io("setting the socket's multicast options"))
 }
 
 /// By its number, for the endpoint's address may stand on another one.
@@ -354,7 +369,7 @@ fn multicast_leaves_by(socket: &Socket, ifindex: u32) -> io::Result<()> {
 fn join_group(config: &EndpointConfig, interface: &Interface, unicast: &BatchSocket) -> Result<BatchSocket> {
     let own = config.addr();
     if interface.loopback {
-        return Err(Error::Config("udp-multicast needs members on hosts of their own".into()));
+        return Err(Error::Config("udp-multicast needs each member on a separate host".into()));
     }
     multicast_options(unicast, own.ip(), interface)?;
     let mut addr: SocketAddr = (multicast_group(own.ip()), own.port()).into();

@@ -24,17 +24,17 @@ use crate::storage::{self, Empty, MemoryStorage, StorageError};
 #[non_exhaustive]
 pub enum OpenError {
     /// The index is not in the configuration.
-    #[error("there is no member {id}: the configuration names 0 to {}", members - 1)]
+    #[error("there is no member {id}: the configuration lists members 0 to {}", members - 1)]
     NoSuchMember {
         /// The index.
         id: u8,
-        /// Members in it.
+        /// The number of configured members.
         members: usize,
     },
-    /// A durability that needs a directory.
-    #[error("durability {0} keeps its log in a directory: name one")]
+    /// The durability mode needs a data directory, but none was set.
+    #[error("durability {0} needs a data directory")]
     NoDirectory(Durability),
-    /// The key file is wrong.
+    /// The key file is unreadable or invalid.
     #[error(transparent)]
     KeyFile(#[from] KeyFileError),
     /// The data directory is unusable.
@@ -43,14 +43,14 @@ pub enum OpenError {
     /// The endpoint could not be opened.
     #[error(transparent)]
     Endpoint(#[from] electrode::Error),
-    /// It cannot begin with what it is told, or with what it remembers.
+    /// The configuration or the stored state is invalid.
     #[error(transparent)]
     Start(#[from] StartError),
-    /// It was stopped by what it met first.
+    /// The replica hit a fatal error while starting.
     #[error(transparent)]
     Driver(#[from] DriverError),
-    /// Its thread, or the descriptor that wakes it.
-    #[error("cannot start its thread: {0}")]
+    /// The replica's thread or its wake-up descriptor could not be created.
+    #[error("cannot start the replica's thread: {0}")]
     Thread(std::io::Error),
 }
 

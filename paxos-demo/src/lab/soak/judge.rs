@@ -38,7 +38,7 @@ pub fn judge(id: usize, series: &Series, end: &Holding) -> Vec<String> {
         let before = warm.get(warm.len() / 2).copied().unwrap_or_else(|| count(&series[0].1));
         if count(end) > before {
             findings.push(format!(
-                "replica {id}: {name} grew from {before} after the warm-up to {} in the end",
+                "replica {id}: {name} grew from {before} after the warm-up to {} at the end",
                 count(end)
             ));
         }
@@ -108,7 +108,7 @@ mod tests {
 
         let end = Holding { descriptors: 31, ..flat() };
         let found = judge(1, &series(8, |_| flat()), &end);
-        assert_eq!(found, ["replica 1: descriptors grew from 30 after the warm-up to 31 in the end"]);
+        assert_eq!(found, ["replica 1: descriptors grew from 30 after the warm-up to 31 at the end"]);
         for (end, word) in [
             (Holding { threads: 4, ..flat() }, "threads"),
             (Holding { maps: [1].into(), ..flat() }, "BPF maps"),

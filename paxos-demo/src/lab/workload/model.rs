@@ -158,9 +158,9 @@ impl Model {
 
     /// Checks the answer to the last command and remembers what it did.
     pub fn check(&mut self, result: &[u8]) -> Result<(), String> {
-        let outcome = Outcome::parse(result).map_err(|error| format!("unreadable answer: {error}"))?;
+        let outcome = Outcome::parse(result).map_err(|error| format!("malformed response: {error}"))?;
         let wrong =
-            |expected: &str| Err(format!("{:?} was answered {outcome:?}, expected {expected}", self.asked));
+            |expected: &str| Err(format!("{:?} returned {outcome:?}, expected {expected}", self.asked));
         match self.asked {
             Asked::Set { key, counter } => {
                 if outcome != Outcome::Done {
@@ -334,7 +334,7 @@ mod tests {
     fn an_answer_of_the_wrong_kind_is_a_complaint() {
         let mut session = Model::new(7, 8);
         session.next(&mut Vec::new());
-        assert!(session.check(&[]).unwrap_err().contains("unreadable"));
+        assert!(session.check(&[]).unwrap_err().contains("malformed response"));
         assert!(session.check(&[0]).unwrap_err().contains("expected done"));
         assert!(session.check(&[1]).is_ok());
     }

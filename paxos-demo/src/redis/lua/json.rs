@@ -20,7 +20,7 @@ const STRAY: u32 = 0x10_fe00;
 /// A text of JSON, or what is wrong with it.
 pub fn decode(lua: &Lua, text: &LuaString, depth_max: usize) -> Result<Value, String> {
     if text.as_bytes().len() > TEXT_BYTES_MAX {
-        return Err(format!("JSON is at most {TEXT_BYTES_MAX} bytes long here"));
+        return Err(format!("JSON is limited to {TEXT_BYTES_MAX} bytes"));
     }
     let (bytes, mut text) = (text.as_bytes(), String::new());
     for chunk in bytes.utf8_chunks() {
@@ -68,7 +68,7 @@ pub fn encode(value: &Value, options: Options) -> Result<Vec<u8>, String> {
 
 fn write(value: &Value, depth: usize, options: Options, json: &mut Vec<u8>) -> Result<(), String> {
     if json.len() > TEXT_BYTES_MAX {
-        return Err(format!("JSON is at most {TEXT_BYTES_MAX} bytes long here"));
+        return Err(format!("JSON is limited to {TEXT_BYTES_MAX} bytes"));
     }
     match value {
         Value::Nil => json.extend(b"null"),
@@ -204,7 +204,7 @@ mod tests {
         }
         for (source, said) in [
             ("(function() local t = {} t[1] = t return t end)()", "excessive depth"),
-            ("(function() local t = {} for _ = 1, 60 do t = {t, t} end return t end)()", "at most"),
+            ("(function() local t = {} for _ = 1, 60 do t = {t, t} end return t end)()", "is limited to"),
             ("{[100000000] = 1}", "sparse"),
             ("{print}", "type not supported"),
             ("{0 / 0}", "NaN"),

@@ -16,15 +16,16 @@ const PAUSE: Duration = Duration::from_secs(60);
 /// Sentences remembered.
 const SAID_MAX: usize = 32;
 
-/// Hears what an operator should know.
+/// A callback that receives log messages.
 pub type Operator = dyn FnMut(Notice<'_>) + Send;
 
-/// Something that an operator should know.
+/// A log message for the operator.
+#[doc(alias = "Event")]
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub enum Notice<'a> {
-    /// All is well.
+    /// An informational event.
     News(&'a str),
-    /// Something is wrong, and the member goes on.
+    /// A problem that does not stop the member.
     Warning(&'a str),
 }
 
@@ -85,7 +86,7 @@ impl Events {
     pub fn warn_anew(&mut self, about: About, warning: &str, times: u64) {
         let counted;
         let text = if times > 0 {
-            counted = format!("{warning} ({times} more times since it was said)");
+            counted = format!("{warning} (repeated {times} more times)");
             &counted
         } else {
             warning
