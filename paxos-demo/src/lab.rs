@@ -12,4 +12,5 @@ pub mod regroup;
 pub mod rejoin;
 pub mod report;
 pub mod soak;
-pub mod workload;
+
+pub use electrode_store::workload;

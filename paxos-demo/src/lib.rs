@@ -49,9 +49,9 @@ pub mod lab;
 pub mod metrics;
 pub mod redis;
 pub mod simulate;
-pub mod store;
 
 pub use cli::{commands, privileges, serve, stop};
+pub use electrode_store as store;
 pub use lab::{bench, cluster, demo, failover, groups, load, measure, report, soak, workload};
 pub use redis as resp;
 pub use simulate::linearize;

@@ -236,6 +236,7 @@ impl<M: StateMachine> Driver<M> {
     }
 
     /// One round of all that there is to do. How long to sleep then, and what to be woken for; `None`: not at all.
+    #[inline(never)] // Lets crates share one instance.
     pub fn step(&mut self) -> Result<Option<(Duration, Patience)>, DriverError> {
         if self.saving.next.is_some() {
             self.act()?;

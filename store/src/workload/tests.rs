@@ -1,5 +1,5 @@
 use super::*;
-use crate::store::KvStore;
+use crate::KvStore;
 use electrode::types::{ReplicaId, ReplicaSet, View};
 use electrode::wire::Origin;
 use electrode_replica::node::config::ClusterConfig;

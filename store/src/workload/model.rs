@@ -4,7 +4,7 @@
 //! model is exact. An answer that belongs to another session, an older write or a write that was lost cannot pass.
 
 use super::Keys;
-use crate::store::{COMMAND_HEADER_BYTES, Command, Outcome};
+use crate::{COMMAND_HEADER_BYTES, Command, Outcome};
 
 /// Keys of a session, unless it is given others.
 const KEYS: usize = 4;
@@ -206,7 +206,7 @@ fn write_value(id: u64, counter: u64, value: &mut [u8]) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::KvStore;
+    use crate::KvStore;
 
     fn answer(store: &mut KvStore, command: &[u8]) -> Vec<u8> {
         let mut result = Vec::new();

@@ -9,6 +9,8 @@ mod watch;
 use super::*;
 use std::sync::Arc;
 
+type Service = electrode_replica::core::service::Service<KvStore>;
+
 fn encoded(command: Command<'_>) -> Vec<u8> {
     let mut bytes = Vec::new();
     command.encode(&mut bytes).unwrap();

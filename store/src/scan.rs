@@ -21,7 +21,8 @@ pub(super) const STEP_COST_MAX: usize = SCAN_KEYS_MAX * KEY_COST + COMPARISONS_M
 
 impl KvStore {
     /// The next place, and the keys from `cursor` to there that are like `pattern`, in `bytes_max` at most.
-    pub(crate) fn scan(
+    #[doc(hidden)]
+    pub fn scan(
         &self,
         database: u8,
         cursor: u64,
@@ -82,7 +83,7 @@ pub(super) fn worst_cost(count: u32, pattern: &[u8]) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::databases::name_in;
+    use crate::databases::name_in;
     use std::collections::BTreeSet;
 
     #[test]

@@ -7,7 +7,7 @@ use std::os::fd::AsRawFd;
 use std::time::Duration;
 
 use super::Look;
-use crate::store::client::is_passing;
+use crate::client::is_passing;
 
 /// Datagrams of one system call at most, and of one piece that the stack cuts apart.
 const BATCH_MAX: usize = 64;

@@ -1,7 +1,7 @@
 //! The store in a snapshot: format 2, as replicas have stored it since version 0.1.0.
 
-use crate::service::Service;
-use crate::store::{Command, Expiry, SetOptions};
+use super::Service;
+use crate::{Command, Expiry, SetOptions};
 use bytes::Bytes;
 use electrode::types::OpNumber;
 use electrode_replica::core::client_table::Lookup;

@@ -13,18 +13,23 @@
 //! | `watches` | which keys changed since somebody watches them |
 //! | `execute` | what each command does |
 //! | `replicated` | the store as a state machine of a group |
+//! | [`workload`] | a load generator that checks every response |
+//!
+//! This is the part of `paxos-demo` that every request passes through. As a separate crate, it can be optimised while the rest is not.
 //!
 //! Applying is deterministic: the result and the state after it depend on the command, the time of its batch
 //! and the state before it alone, so replicas that apply the same log stay equal. There is no other clock
 //! than the one in the log.
 
-pub(crate) mod admission;
+#[doc(hidden)]
+pub mod admission;
 pub mod client;
 pub mod command;
 pub mod databases;
 mod encoding;
 mod execute;
-pub(crate) mod gathering;
+#[doc(hidden)]
+pub mod gathering;
 mod key;
 pub mod outcome;
 mod pairs;
@@ -38,6 +43,7 @@ pub mod strings;
 #[cfg(test)]
 mod tests;
 mod watches;
+pub mod workload;
 
 pub use command::{
     COMMAND_HEADER_BYTES, COMMANDS_MAX, Command, Expiry, ExpiryCondition, SetCondition, SetOptions,
@@ -50,7 +56,12 @@ pub use scan::SCAN_KEYS_MAX;
 pub use strings::Strings;
 pub use watches::Watched;
 
+use electrode_replica::node::driver::Driver;
 use thiserror::Error;
+
+/// Instantiates the driver for the store in this crate. Dependents reuse that code, even if they are not optimised.
+#[doc(hidden)]
+pub static DRIVER_STEP: fn(&mut Driver<KvStore>) -> bool = |driver| driver.step().is_ok();
 
 /// Longest value. Commands are bounded by what carries them; this bounds what several APPENDs make.
 pub const VALUE_BYTES_MAX: usize = 1 << 20;

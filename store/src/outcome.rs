@@ -16,7 +16,8 @@ const RESULTS: u8 = 7;
 /// Longest result of a command with a short one ([`super::Command::has_short_result`]): a number.
 const SHORT_RESULT_BYTES: usize = 9;
 /// What such a result takes among several, its length included.
-pub(crate) const SHORT_SHARE_BYTES: usize = 4 + SHORT_RESULT_BYTES;
+#[doc(hidden)]
+pub const SHORT_SHARE_BYTES: usize = 4 + SHORT_RESULT_BYTES;
 
 /// Length of a value that is not there.
 const NO_VALUE: u32 = u32::MAX;

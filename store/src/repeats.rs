@@ -74,7 +74,7 @@ impl<'a> Command<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::Strings;
+    use crate::Strings;
 
     #[test]
     fn what_a_transaction_changes_is_named() {

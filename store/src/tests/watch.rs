@@ -1,8 +1,8 @@
 //! Transactions that rely on keys, and what they know after a snapshot.
 
+use super::Service;
 use super::model::{KEYS, Model, Step, perform, step};
 use super::*;
-use crate::service::Service;
 use electrode::types::OpNumber;
 use electrode_replica::wire::batch::BatchEntry;
 use proptest::prelude::*;

@@ -10,7 +10,7 @@ use electrode_replica::wire::message::{ClientReply, Packet, TAG_ROW_REPLY};
 
 use super::Load;
 use super::batch_socket::BatchSocket;
-use crate::store::session::Group;
+use crate::session::Group;
 
 /// A kernel answers nothing that comes joined: so often a request leaves alone, or rows do, to find out whether it would.
 const TRY_EVERY: Duration = Duration::from_millis(10);

@@ -31,7 +31,7 @@ pub use self::look::Look;
 use self::model::Model;
 use self::seconds::Seconds;
 pub use self::unanswered::Unanswered;
-use crate::store::session::{CommandTooLong, Group, Session, Step, random_id};
+use crate::session::{CommandTooLong, Group, Session, Step, random_id};
 use electrode_replica::wire::message::ClientReply;
 
 /// Slowest answer that the histogram tells apart from slower ones.

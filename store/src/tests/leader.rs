@@ -6,13 +6,13 @@ use electrode_replica::wire::message::{ClientRequest, LOCAL, Packet, READ, Reply
 use electrode_replica::{StateMachine, Verb};
 
 use super::*;
-use crate::replica::{Action, Memory, Replica, ReplicaConfig};
+use electrode_replica::core::{Action, Memory, Replica, ReplicaConfig};
 
 const MS: u64 = 1_000_000;
 const EPOCH_MS: u64 = 1_800_000_000_000;
 
 struct Leader {
-    replica: Replica,
+    replica: Replica<KvStore>,
     now: u64,
     clients: u64,
 }

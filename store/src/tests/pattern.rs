@@ -1,6 +1,6 @@
 //! Compiled patterns versus the released matcher, whose results are in stored logs.
 
-use crate::store::pattern::Pattern;
+use crate::pattern::Pattern;
 
 #[test]
 fn results_and_comparison_counts_equal_those_of_the_released_matcher() {

@@ -55,7 +55,7 @@ impl Gathering {
         self.0.shrink_to(bytes_max);
     }
 
-    #[cfg(test)]
+    /// The allocated bytes.
     pub fn capacity(&self) -> usize {
         self.0.capacity()
     }
@@ -64,7 +64,7 @@ impl Gathering {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::Strings;
+    use crate::Strings;
 
     #[test]
     fn a_row_is_what_many_encodes() {

@@ -4,10 +4,11 @@ use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::time::{Duration, Instant};
 
-pub(crate) use electrode_replica::client::is_passing;
+#[doc(hidden)]
+pub use electrode_replica::client::is_passing;
 
-use crate::store::session::{CommandTooLong, Group, RequestError, Session, Step, random_id};
-use crate::store::{Command, CommandError, Outcome};
+use crate::session::{CommandTooLong, Group, RequestError, Session, Step, random_id};
+use crate::{Command, CommandError, Outcome};
 use electrode_replica::node::process::NodeStatus;
 use electrode_replica::wire::message::Packet;
 
@@ -158,7 +159,8 @@ impl Client {
 
     /// Like [`Self::statuses`], with the caller's nonce. `inspect` sees the JSON of each status that is kept.
     /// Once the statuses are `sufficient`, the remaining members get only a short grace period.
-    pub(crate) fn statuses_with(
+    #[doc(hidden)]
+    pub fn statuses_with(
         &mut self,
         timeout: Duration,
         nonce: u64,
@@ -216,7 +218,8 @@ impl Client {
 }
 
 /// Whatever passes is no failure.
-pub(crate) fn passing<T>(result: io::Result<T>) -> io::Result<()> {
+#[doc(hidden)]
+pub fn passing<T>(result: io::Result<T>) -> io::Result<()> {
     match result {
         Err(error) if !is_passing(&error) => Err(error),
         _ => Ok(()),
