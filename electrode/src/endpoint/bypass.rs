@@ -84,7 +84,8 @@ impl Endpoint {
         let unfit = UNFIT.map(|unfit| count(&|verdict| verdict == unfit));
         let heard = self.stats.heard.total() - self.stats.heard.outside;
         let copies = self.state == GateState::Lead && self.path.carriers_met().is_some();
-        let is_alone = copies && !self.config.peers().is_empty() && self.reached_by_carrier().is_empty();
+        let is_alone =
+            copies && !self.paths.peers(&self.config).is_empty() && self.reached_by_carrier().is_empty();
         let bypass = &mut self.bypass;
         bypass.drops.sample(judged, |dropped| count(&|verdict| verdict == dropped));
         if judged > bypass.judged {

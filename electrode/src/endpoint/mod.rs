@@ -384,7 +384,7 @@ impl Endpoint {
     /// Returns the peers that the broadcast offload currently reaches: those with a resolved next hop. Empty
     /// without the offload.
     pub fn reached_by_carrier(&self) -> ReplicaSet {
-        self.path.reached(self.config.peers())
+        self.path.reached(self.paths.peers(&self.config))
     }
 
     /// Returns the peers that the broadcast of the round ending at `op` missed (L7). Each is reported once.

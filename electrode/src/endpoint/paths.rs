@@ -15,14 +15,14 @@ pub(super) struct Paths {
     payload_bytes: usize,
     /// Members to which no more than this gets, as the caller found out.
     narrow: (ReplicaSet, usize),
+    removed: ReplicaSet,
 }
 
 impl Paths {
     pub(super) fn open(config: &EndpointConfig) -> Result<Self> {
         let mtu =
             PathMtu::from(config.addr().ip()).map_err(Error::io("opening a socket to query the path MTU"))?;
-        let mut paths =
-            Self { mtu: Some(mtu), payload_bytes: config.payload_room(1500), narrow: (ReplicaSet::EMPTY, 0) };
+        let mut paths = Self { mtu: Some(mtu), payload_bytes: config.payload_room(1500), ..Self::default() };
         paths.look(config);
         Ok(paths)
     }
@@ -32,10 +32,16 @@ impl Paths {
         Self { payload_bytes: config.jumbo_room(usize::MAX), ..Self::default() }
     }
 
+    /// The peers that have not been removed.
+    pub(super) fn peers(&self, config: &EndpointConfig) -> ReplicaSet {
+        config.peers().difference(self.removed)
+    }
+
     pub(super) fn look(&mut self, config: &EndpointConfig) {
         let Some(mtu) = &self.mtu else { return };
         // A member without a way gets nothing, so nothing is too long for it.
-        let known = config.peers().iter().filter_map(|peer| mtu.to(config.members[peer.index()]).ok()).min();
+        let known =
+            self.peers(config).iter().filter_map(|peer| mtu.to(config.members[peer.index()]).ok()).min();
         self.payload_bytes = config.jumbo_room(known.unwrap_or(1500));
     }
 
@@ -48,6 +54,20 @@ impl Paths {
 }
 
 impl Endpoint {
+    /// Sets the members that have left the group, replacing the previous set.
+    ///
+    /// Broadcasts, retransmissions and quorum reads skip them from now on, so their addresses are not resolved
+    /// either, and their path MTU no longer counts. [`Endpoint::send_message`] and [`Endpoint::send_to_member`]
+    /// still reach them. Their own requests get a response until you [expect](Endpoint::expect_incarnation)
+    /// incarnation 0 from them.
+    pub fn set_removed(&mut self, removed: ReplicaSet) {
+        if self.paths.removed != removed {
+            self.queue_train();
+            self.paths.removed = removed;
+            self.paths.look(&self.config);
+        }
+    }
+
     /// Returns the largest payload that fits the known path MTU to every member. Polling keeps it up to date.
     ///
     /// The kernel fragments larger payloads, up to [`Endpoint::payload_bytes_max`], and fragments bypass the
@@ -56,7 +76,7 @@ impl Endpoint {
     pub fn payload_bytes_whole(&self) -> usize {
         let known = self.paths.payload_bytes.min(self.payload_bytes_max);
         let (narrow, bytes) = self.paths.narrow;
-        if narrow.is_empty() { known } else { known.min(bytes) }
+        if narrow.difference(self.paths.removed).is_empty() { known } else { known.min(bytes) }
     }
 
     /// Sets the members behind a path MTU black hole, replacing the previous set.

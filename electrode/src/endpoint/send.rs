@@ -105,7 +105,7 @@ impl Endpoint {
     pub fn resend(&mut self, round: &Round, targets: ReplicaSet, payload: &[u8]) -> Result<()> {
         self.check_round(round, payload)?;
         let header = self.prepare_header(round, payload.len());
-        let targets = targets.intersection(self.config.peers());
+        let targets = targets.intersection(self.paths.peers(&self.config));
         self.queue_train();
         let staged = self.queue_each(&[(header, payload)], targets);
         self.join_burst(&Round { targets, ..*round }, 1, [0..0, staged]);
@@ -229,7 +229,7 @@ impl Endpoint {
     /// unresolved gets a unicast send, which resolves it (L7). The stack also cuts what the way does not hold.
     fn queue_to(&mut self, datagrams: &[Datagram<'_>], targets: ReplicaSet) -> Staged {
         self.queue_train();
-        let targets = targets.intersection(self.config.peers());
+        let targets = targets.intersection(self.paths.peers(&self.config));
         let Some((to, reached)) = self.carrier_for(targets, longest(datagrams)) else {
             return [0..0, self.queue_each(datagrams, targets)];
         };

@@ -27,7 +27,7 @@ impl Endpoint {
         if self.state != GateState::Follow {
             return Err(Error::Role { what: "asking for tails", needs: "follow", is: role_name(self.state) });
         }
-        let targets = targets.intersection(self.config.peers());
+        let targets = targets.intersection(self.paths.peers(&self.config));
         self.queue_each(&[(self.origin.ask_tail(self.view, number, targets), &[])], targets);
         Ok(self.tail())
     }

@@ -29,7 +29,7 @@ impl Endpoint {
     pub(super) fn share_with_courier(&mut self) {
         let (members, carrier) = (&self.config.members, self.path.carrier());
         let is_home = |of: ReplicaSet, to| of.iter().any(|member| same_address(members[member.index()], to));
-        let peers = self.config.peers();
+        let peers = self.paths.peers(&self.config);
         if !self.socket.may_share(SHARED_MIN, |to| Some(to) == carrier || is_home(peers, to)) {
             return;
         }

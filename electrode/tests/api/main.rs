@@ -18,3 +18,4 @@ mod old_paths;
 mod quiet;
 #[cfg(feature = "fabric")]
 mod quorum_example;
+mod removed;

@@ -1,0 +1,58 @@
+//! A removed member receives explicit unicasts only.
+
+use std::net::UdpSocket;
+use std::time::Duration;
+
+use electrode::abi::Kind;
+use electrode::config::{Backend, EndpointConfig, UdpSend};
+use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
+use electrode::{Endpoint, Round, wire};
+
+/// The kinds of the packets that arrive before the message `end`.
+fn received(socket: &UdpSocket) -> Vec<Kind> {
+    socket.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+    let next = || {
+        let mut buffer = [0; 256];
+        let length = socket.recv(&mut buffer).unwrap();
+        let (header, payload) = wire::parse(&buffer[..length]).unwrap();
+        header.kind().filter(|_| payload != b"end")
+    };
+    std::iter::from_fn(next).collect()
+}
+
+#[test]
+fn a_removed_member_receives_only_explicit_unicasts() {
+    if !electrode_testkit::isolated() {
+        return;
+    }
+    let sockets = [(); 3].map(|()| UdpSocket::bind("127.0.0.1:0").unwrap());
+    let members = sockets.iter().map(|socket| socket.local_addr().unwrap()).collect();
+    let [own, active, removed] = sockets;
+    drop(own);
+    let mut config = EndpointConfig::new(members, ReplicaId(0));
+    config.backend = Backend::Udp(UdpSend::Mmsg);
+    let mut endpoint = Endpoint::open(config).unwrap();
+    let (all, op) = (ReplicaSet::all(3), OpNumber(1));
+    let round = Round::majority(3, ReplicaId(0), op..=op, OpNumber(0));
+    let everything = [Kind::Prepare, Kind::Prepare, Kind::Commit, Kind::Message, Kind::AskTail];
+
+    for (set, expected) in [(ReplicaSet::EMPTY.with(ReplicaId(2)), &[][..]), (ReplicaSet::EMPTY, &everything)]
+    {
+        endpoint.set_removed(set);
+        endpoint.gate().lead(View(0), OpNumber(0)).unwrap();
+        endpoint.elec_broadcast(&round, b"op").unwrap();
+        endpoint.resend(&round, all, b"op").unwrap();
+        endpoint.send_commit(op, all).unwrap();
+        endpoint.broadcast_message(all, b"message").unwrap();
+        endpoint.gate().freeze(&mut |_| ()).unwrap();
+        endpoint.gate().follow(View(1), ReplicaId(1), op).unwrap();
+        endpoint.ask_tails(1, all).unwrap();
+        endpoint.gate().freeze(&mut |_| ()).unwrap();
+        for peer in [1, 2] {
+            endpoint.send_to_member(ReplicaId(peer), b"end").unwrap();
+        }
+        endpoint.flush().unwrap();
+        assert_eq!(received(&active), everything);
+        assert_eq!(received(&removed), expected);
+    }
+}
