@@ -49,10 +49,6 @@
 //! - [`privileges`] lists the required capabilities and drops them. [`auth`] authenticates packets.
 //! - [`quorum`] has the quorum arithmetic. `fabric` (a feature) creates virtual hosts for tests and demos.
 //!
-//! A protocol does not need the low-level modules: [`abi`] and [`wire`] (packet header and counters), [`words`]
-//! (atomic words shared with the kernel), [`rules`] (decisions as pure functions), [`model`] (the test model of
-//! the kernel programs), [`answers`] (read cache formats) and [`clock`].
-//!
 //! # Packet path
 //!
 //! ```text
@@ -118,13 +114,22 @@ pub mod auth;
 pub mod fabric;
 pub mod quorum;
 
+// Internals that this workspace shares. Earlier releases documented them, so their paths stay.
+#[doc(hidden)]
 pub mod abi;
+#[doc(hidden)]
 pub mod answers;
+#[doc(hidden)]
 pub mod clock;
+#[doc(hidden)]
 pub mod courtesy;
+#[doc(hidden)]
 pub mod model;
+#[doc(hidden)]
 pub mod rules;
+#[doc(hidden)]
 pub mod wire;
+#[doc(hidden)]
 pub mod words;
 
 #[cfg(feature = "ebpf")]
@@ -137,7 +142,10 @@ mod net;
 pub mod simulation;
 mod stats;
 
+#[doc(inline)]
+pub use abi::{MEMBERS_MAX, Verdict};
 #[cfg(feature = "ebpf")]
+#[doc(hidden)]
 pub use attach::{PassStub, attach_pass_stub};
 #[cfg(feature = "tokio")]
 pub use endpoint::AsyncEndpoint;
@@ -145,6 +153,8 @@ pub use endpoint::{Choice, Endpoint, Event, Keeping, Patience, Round};
 pub use error::{Error, Result};
 pub use net::{Direction, Interface, SocketStats, XdpMode, XdpProgram};
 pub use stats::{Stats, Traffic};
+#[doc(inline)]
+pub use words::GateState;
 
 /// Compiles the example of the package's page.
 #[cfg(doctest)]

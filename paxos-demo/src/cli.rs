@@ -3,68 +3,52 @@
 mod adopt;
 mod backup;
 mod backup_file;
-mod bench;
 mod check;
 mod choices;
 mod client;
-mod cluster;
 pub mod commands;
-mod demo;
-mod failover;
 mod get;
-mod groups;
 mod key;
+#[cfg(not(electrode_server))]
+mod lab;
 mod leave;
-mod load;
 mod log;
 mod member;
 pub(crate) mod moment;
-mod plot;
+pub(crate) mod network;
 pub mod privileges;
 mod proof;
 pub(crate) mod reach;
 mod recover;
-mod rejoin;
 mod reload;
 mod replica;
 mod rescue;
 mod restore;
 pub mod serve;
-mod simulate;
-mod soak;
 mod status;
 pub mod stop;
 mod stop_replica;
 mod sweeper;
 #[cfg(test)]
 mod tests;
-mod values;
 
 use clap::{Parser, Subcommand};
 
 pub use adopt::{AdoptArgs, AdoptError};
 pub use backup::{BackupArgs, BackupError};
-pub use bench::BenchArgs;
 pub use check::{CheckArgs, CheckError};
 pub use choices::{BackendChoice, FastPathArgs, GroupArgs, HookChoice, Switch, TcChoice};
 pub use client::{ClientArgs, ClientRequestArgs};
-pub use cluster::ClusterArgs;
-pub use demo::DemoArgs;
-pub use failover::FailoverArgs;
-pub use groups::{GroupsArgs, Leaders};
 pub use key::KeyArgs;
-pub use load::LoadArgs;
+#[cfg(not(electrode_server))]
+pub use lab::*;
 pub use log::LogFormat;
 pub use member::{MemberArgs, MemberError, MemberRequestArgs};
-pub use plot::PlotArgs;
 pub use reach::ReachError;
-pub use rejoin::{RegroupArgs, RejoinArgs};
 pub use reload::{ReloadArgs, ReloadError};
 pub use replica::ReplicaArgs;
 pub use rescue::RescueError;
 pub use restore::{RestoreArgs, RestoreError};
-pub use simulate::SimulateArgs;
-pub use soak::{SoakArgs, SoakBackend};
 pub use status::Moment;
 pub use stop_replica::{StopArgs, StopError};
 
@@ -126,6 +110,7 @@ pub enum Command {
     /// Reload cluster.toml and the key file in the replicas on this machine.
     Reload(ReloadArgs),
     /// Run a whole group on this machine until Ctrl-C.
+    #[cfg(not(electrode_server))]
     Cluster(ClusterArgs),
     /// List or change the members of a running group.
     Member(MemberArgs),
@@ -136,22 +121,31 @@ pub enum Command {
     /// Create a new group from one surviving replica, after a majority is permanently lost.
     Adopt(AdoptArgs),
     /// Benchmark backends in interleaved runs.
+    #[cfg(not(electrode_server))]
     Bench(BenchArgs),
     /// Generate load on a running group, local or remote, and measure it.
+    #[cfg(not(electrode_server))]
     Load(LoadArgs),
     /// Plot the reports of `bench` and `load`.
+    #[cfg(not(electrode_server))]
     Plot(PlotArgs),
     /// Compare eBPF with kernel UDP on five replicas, and check every response.
+    #[cfg(not(electrode_server))]
     Demo(DemoArgs),
     /// Kill the leader repeatedly and measure the downtime.
+    #[cfg(not(electrode_server))]
     Failover(FailoverArgs),
     /// Measure client latency during a state transfer to a restarted replica.
+    #[cfg(not(electrode_server))]
     Rejoin(RejoinArgs),
     /// Measure client latency while the voters change from three to five to a different three.
+    #[cfg(not(electrode_server))]
     Regroup(RegroupArgs),
     /// Compare backends with several groups on the same hosts, interleaved.
+    #[cfg(not(electrode_server))]
     Groups(GroupsArgs),
     /// Run a long load test that checks resource growth, packet accounting and cleanup.
+    #[cfg(not(electrode_server))]
     Soak(SoakArgs),
     /// Create and rotate a group's authentication keys.
     ///
@@ -168,5 +162,6 @@ pub enum Command {
     #[command(subcommand, verbatim_doc_comment)]
     Key(KeyArgs),
     /// Run seeded, deterministic simulations with fault injection; exits with 1 if an invariant is violated.
+    #[cfg(not(electrode_server))]
     Simulate(SimulateArgs),
 }

@@ -6,37 +6,42 @@
 //! |---|---|
 //! | [`App`] | your state machine, with typed commands; the rules for `apply` and for upgrades |
 //! | [`Node`], [`Builder`], [`Group`] | run a member in this process |
+//! | [`ClusterConfig`], [`Durability`], [`Timeouts`] | the settings of a group, as in cluster.toml |
 //! | [`Client`] | send requests from outside the group |
 //! | [`WriteError`], [`Reason`] | the outcome and cause of a failed request |
 //! | [`Membership`] | membership changes and disaster recovery |
 //! | [`StateMachine`], [`RawNode`], [`RawClient`] | the byte-level interface, for your own encoding |
 //! | [`testing`] | check determinism and cache invalidation |
-//!
-//! The other modules expose a member's components for custom integrations. For example, [`core`] is the
-//! protocol without I/O. They may change in any release.
 
 mod app;
+#[doc(hidden)]
 pub mod client;
+#[doc(hidden)]
 pub mod core;
+#[doc(hidden)]
 pub mod digest;
 mod machine;
 mod machine_id;
+#[doc(hidden)]
 pub mod node;
 mod packed;
 mod plain;
+#[doc(hidden)]
 pub mod storage;
 #[cfg(test)]
 mod test_store;
 pub mod testing;
+#[doc(hidden)]
 pub mod wire;
 
 pub use app::{App, Typed, pack, unpack};
-pub use client::membership::{Membership, Recovery, RecoveryError};
+pub use client::membership::{Change, Member, Membership, MembershipError, Recovery, RecoveryError};
 pub use client::{Call, Client, RawClient, Reason, Ticket, WriteError};
 pub use electrode::Choice;
 pub use machine::{
     ANSWER_BYTES_MAX, At, Changes, Ground, Halt, Image, Maker, RestoreError, StateMachine, Stats, Verb,
 };
+pub use node::config::{Batching, ClusterConfig, ConfigError, Durability, LogLevel, Timeouts};
 pub use node::driver::Notice;
 pub use node::opening::OpenError;
 pub use node::{Builder, Group, Node, RawNode, Role, Status, Stopped, Watch};

@@ -16,7 +16,7 @@ use electrode_replica::node::key_file::{KeyFile, KeyFileError};
 
 use super::privileges::name_of;
 use super::proof::runs_replica;
-use crate::lab::cluster::network::{View, view};
+use crate::cli::network::{View, view};
 
 /// How long an IPv6 address may need until it can be used.
 const TENTATIVE: Duration = Duration::from_secs(3);

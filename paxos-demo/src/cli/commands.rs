@@ -4,16 +4,12 @@ use std::io;
 use std::time::Duration;
 
 use crate::cli::serve::{self, ServeError};
-use crate::cli::stop::Stop;
-use crate::cli::{
-    ClientArgs, ClientRequestArgs, ClusterArgs, Command, EXIT_DONE, EXIT_FAILED, KeyArgs, StopError,
-};
+use crate::cli::{ClientArgs, ClientRequestArgs, Command, EXIT_DONE, EXIT_FAILED, KeyArgs, StopError};
 use crate::cli::{adopt, backup, check, get, log, member, reach, reload, restore, status, stop_replica};
-use crate::lab::cluster::{ClusterError, supervise};
-use crate::lab::{load, regroup, rejoin};
+#[cfg(not(electrode_server))]
+use crate::lab::{self, cluster::supervise};
 use crate::store::client::{Client, ClientError};
 use crate::store::session::Group;
-use crate::{bench, demo, failover, groups, simulate, soak};
 use electrode_replica::node::config::{ClusterConfig, ConfigError};
 use electrode_replica::node::key_file::KeyFileError;
 use electrode_replica::node::key_file::edit::{self, Step};
@@ -50,13 +46,16 @@ pub enum CommandError {
     Adopt(#[from] adopt::AdoptError),
     /// `cluster`.
     #[error(transparent)]
-    Cluster(#[from] ClusterError),
+    #[cfg(not(electrode_server))]
+    Cluster(#[from] lab::cluster::ClusterError),
     /// `bench`, `demo`, `failover`, `rejoin`, `groups` and `soak`.
     #[error(transparent)]
-    Bench(#[from] bench::BenchError),
+    #[cfg(not(electrode_server))]
+    Bench(#[from] lab::bench::BenchError),
     /// `load`.
     #[error(transparent)]
-    Load(#[from] load::LoadRunError),
+    #[cfg(not(electrode_server))]
+    Load(#[from] lab::load::LoadRunError),
     /// The configuration.
     #[error(transparent)]
     Config(#[from] ConfigError),
@@ -65,7 +64,8 @@ pub enum CommandError {
     KeyFile(#[from] KeyFileError),
     /// `simulate`.
     #[error(transparent)]
-    Simulate(#[from] simulate::SimulateError),
+    #[cfg(not(electrode_server))]
+    Simulate(#[from] crate::simulate::SimulateError),
     /// The network of the group.
     #[error(transparent)]
     Reach(#[from] reach::ReachError),
@@ -113,10 +113,12 @@ pub(super) fn exit_code(result: Result<u8, impl std::error::Error>, log: Option<
 /// Runs a subcommand to its end and returns the exit code.
 pub fn run(command: Command) -> Result<u8, CommandError> {
     // `replica` and `client` end with the signal itself or handle it on their own.
-    let on_signals = || Stop::on_signals().map_err(system("handle signals"));
+    #[cfg(not(electrode_server))]
+    let on_signals = || super::stop::Stop::on_signals().map_err(system("handle signals"));
     match command {
         Command::Replica(args) => serve::run_replica(&args)?,
-        Command::Simulate(args) => return Ok(simulate::simulate(&args)?),
+        #[cfg(not(electrode_server))]
+        Command::Simulate(args) => return Ok(crate::simulate::simulate(&args)?),
         Command::Check(args) => check::check(&args)?,
         Command::Client(args) => return client(&args),
         Command::Stop(args) => stop_replica::stop(&args)?,
@@ -126,19 +128,30 @@ pub fn run(command: Command) -> Result<u8, CommandError> {
         Command::Backup(args) => backup::backup(&args)?,
         Command::Adopt(args) => adopt::adopt(&args)?,
         Command::Restore(args) => restore::restore(&args)?,
-        Command::Cluster(ClusterArgs { rolling_restart: true, data_dir: Some(dir), .. }) => {
+        #[cfg(not(electrode_server))]
+        Command::Cluster(super::ClusterArgs { rolling_restart: true, data_dir: Some(dir), .. }) => {
             supervise::rolling_restart(&dir)?;
         }
+        #[cfg(not(electrode_server))]
         Command::Cluster(args) => supervise::run(args, &on_signals()?)?,
-        Command::Plot(args) => return Ok(bench::draw(&args)?),
-        Command::Bench(args) => return Ok(bench::run(&args, &on_signals()?)?),
-        Command::Load(args) => return Ok(load::run(&args, &on_signals()?)?),
-        Command::Rejoin(args) => return Ok(rejoin::run(&args, &on_signals()?)?),
-        Command::Regroup(args) => return Ok(regroup::run(&args, &on_signals()?)?),
-        Command::Failover(args) => return Ok(failover::run(&args, &on_signals()?)?),
-        Command::Groups(args) => return Ok(groups::run(&args, &on_signals()?)?),
-        Command::Soak(args) => return Ok(soak::run(&args, &on_signals()?)?),
-        Command::Demo(args) => return Ok(demo::run(&args, &on_signals()?)?),
+        #[cfg(not(electrode_server))]
+        Command::Plot(args) => return Ok(lab::bench::draw(&args)?),
+        #[cfg(not(electrode_server))]
+        Command::Bench(args) => return Ok(lab::bench::run(&args, &on_signals()?)?),
+        #[cfg(not(electrode_server))]
+        Command::Load(args) => return Ok(lab::load::run(&args, &on_signals()?)?),
+        #[cfg(not(electrode_server))]
+        Command::Rejoin(args) => return Ok(lab::rejoin::run(&args, &on_signals()?)?),
+        #[cfg(not(electrode_server))]
+        Command::Regroup(args) => return Ok(lab::regroup::run(&args, &on_signals()?)?),
+        #[cfg(not(electrode_server))]
+        Command::Failover(args) => return Ok(lab::failover::run(&args, &on_signals()?)?),
+        #[cfg(not(electrode_server))]
+        Command::Groups(args) => return Ok(lab::groups::run(&args, &on_signals()?)?),
+        #[cfg(not(electrode_server))]
+        Command::Soak(args) => return Ok(lab::soak::run(&args, &on_signals()?)?),
+        #[cfg(not(electrode_server))]
+        Command::Demo(args) => return Ok(lab::demo::run(&args, &on_signals()?)?),
     }
     Ok(EXIT_DONE)
 }

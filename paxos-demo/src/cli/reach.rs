@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use electrode::fabric::FabricError;
 
-use crate::lab::cluster::network::{View, view};
+use crate::cli::network::{View, view};
 use electrode_replica::Membership;
 use electrode_replica::node::config::ClusterConfig;
 

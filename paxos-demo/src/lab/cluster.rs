@@ -11,7 +11,6 @@
 mod dir;
 mod error;
 mod kernel_logs;
-pub(crate) mod network;
 mod place;
 pub mod process;
 mod program;

@@ -5,7 +5,9 @@ use std::path::{Path, PathBuf};
 
 use electrode::fabric::Fabric;
 
-use super::{ClusterError, network};
+use super::ClusterError;
+use super::ready::write_atomically;
+use crate::cli::network::{self, Network};
 use electrode_replica::node::config::ClusterConfig;
 use electrode_replica::storage::STATE_FILE;
 
@@ -39,7 +41,7 @@ impl Settings {
             config.save(&path)?;
             settings.replaced = settings.before[0].1.is_some();
         }
-        network::record(dir, config, fabric)?;
+        record_network(dir, config, fabric)?;
         Ok(settings)
     }
 
@@ -75,4 +77,22 @@ impl Drop for Settings {
             }
         }
     }
+}
+
+/// Writes down where the group of `config` lives; no more than that it is no such group, if it has no hosts of its own.
+fn record_network(dir: &Path, config: &ClusterConfig, fabric: Option<&Fabric>) -> Result<(), ClusterError> {
+    let path = dir.join(network::NAME);
+    let failed = ClusterError::system(format!("write {}", path.display()));
+    let Some(fabric) = fabric else {
+        return match std::fs::remove_file(&path) {
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(failed(error)),
+            _ => Ok(()),
+        };
+    };
+    let hosts = 0..=config.replicas.len();
+    let namespaces = hosts.map(|host| fabric.host(host).netns().inode()).collect::<Result<_, _>>()?;
+    let client_netns = fabric.host(config.replicas.len()).netns().path();
+    let network = Network { schema: 1, addresses: config.replicas.clone(), client_netns, namespaces };
+    let text = serde_json::to_string(&network).map_err(std::io::Error::from);
+    text.and_then(|text| write_atomically(&path, &text)).map_err(failed)
 }

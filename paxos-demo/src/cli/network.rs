@@ -5,27 +5,24 @@ use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use electrode::fabric::Fabric;
 use serde::{Deserialize, Serialize};
 
-use super::ClusterError;
-use super::ready::write_atomically;
 use electrode_replica::node::config::ClusterConfig;
 
 /// The file, in the cluster's directory. It outlives the cluster, as cluster.toml does.
-pub(super) const NAME: &str = "network.json";
+pub const NAME: &str = "network.json";
 
 /// The network of a group that `cluster` keeps up on virtual hosts.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Network {
     /// 1.
-    schema: u32,
+    pub schema: u32,
     /// The members that live in it. A cluster.toml that names others is not meant.
-    addresses: Vec<SocketAddr>,
+    pub addresses: Vec<SocketAddr>,
     /// Where its clients live.
-    client_netns: PathBuf,
+    pub client_netns: PathBuf,
     /// The inodes of its namespaces, that of the clients last.
-    namespaces: Vec<u64>,
+    pub namespaces: Vec<u64>,
 }
 
 /// What a process that has a cluster.toml sees of its addresses.
@@ -37,28 +34,6 @@ pub enum View {
     Elsewhere(PathBuf),
     /// They were in a network that is gone.
     Gone,
-}
-
-/// Writes down where the group of `config` lives; no more than that it is no such group, if it has no hosts of its own.
-pub(super) fn record(
-    dir: &Path,
-    config: &ClusterConfig,
-    fabric: Option<&Fabric>,
-) -> Result<(), ClusterError> {
-    let path = dir.join(NAME);
-    let failed = ClusterError::system(format!("write {}", path.display()));
-    let Some(fabric) = fabric else {
-        return match std::fs::remove_file(&path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed(error)),
-            _ => Ok(()),
-        };
-    };
-    let hosts = 0..=config.replicas.len();
-    let namespaces = hosts.map(|host| fabric.host(host).netns().inode()).collect::<Result<_, _>>()?;
-    let client_netns = fabric.host(config.replicas.len()).netns().path();
-    let network = Network { schema: 1, addresses: config.replicas.clone(), client_netns, namespaces };
-    let text = serde_json::to_string(&network).map_err(io::Error::from);
-    text.and_then(|text| write_atomically(&path, &text)).map_err(failed)
 }
 
 /// What this thread sees of the addresses in a cluster.toml.
