@@ -1,10 +1,59 @@
 //! The gate: freeze, drain, open (U1, U2, U6).
 
-use super::{Endpoint, Event, role_name};
+use super::{Endpoint, Event};
 use crate::backend::Opening;
 use crate::error::{Error, Result};
 use crate::types::{Epoch, OpNumber, ReplicaId, View};
 use crate::words::GateState;
+
+/// The gate's state and its latest opening. Every transition is in this module.
+pub(super) struct GateControl {
+    state: GateState,
+    view: View,
+    leader: ReplicaId,
+    /// 0 until the first opening.
+    epoch: Epoch,
+}
+
+impl GateControl {
+    pub fn new() -> Self {
+        Self { state: GateState::Frozen, view: View(0), leader: ReplicaId(0), epoch: Epoch(0) }
+    }
+
+    pub fn state(&self) -> GateState {
+        self.state
+    }
+
+    pub fn view(&self) -> View {
+        self.view
+    }
+
+    pub fn leader(&self) -> ReplicaId {
+        self.leader
+    }
+
+    pub fn epoch(&self) -> Epoch {
+        self.epoch
+    }
+
+    /// Refuses the operation `what` unless the gate is in `state`.
+    pub fn require(&self, state: GateState, what: &'static str) -> Result<()> {
+        if self.state == state { Ok(()) } else { Err(self.refusal(what, role_names(state).0)) }
+    }
+
+    pub fn refusal(&self, what: &'static str, needs: &'static str) -> Error {
+        Error::Role { what, needs, is: role_names(self.state).1 }
+    }
+}
+
+/// A state as a requirement and as a description.
+fn role_names(state: GateState) -> (&'static str, &'static str) {
+    match state {
+        GateState::Frozen => ("be frozen", "frozen"),
+        GateState::Follow => ("follow", "following"),
+        GateState::Lead => ("lead", "leading"),
+    }
+}
 
 /// Controls whether the fast path logs, acknowledges and counts. Returned by [`Endpoint::gate`].
 ///
@@ -20,12 +69,12 @@ pub struct Gate<'a>(pub(super) &'a mut Endpoint);
 impl Gate<'_> {
     /// Returns the gate's state.
     pub fn state(&self) -> GateState {
-        self.0.state
+        self.0.gate.state
     }
 
     /// Returns the epoch of the latest opening.
     pub fn epoch(&self) -> Epoch {
-        self.0.epoch
+        self.0.gate.epoch
     }
 
     /// Stops appends (U1) and delivers all remaining acknowledged ops to `f` (U2). Returns the last op in the
@@ -43,10 +92,10 @@ impl Gate<'_> {
         }
         endpoint.path.freeze()?;
         endpoint.drain(f);
-        endpoint.keep(f)?;
-        endpoint.keep_words();
-        endpoint.state = GateState::Frozen;
-        Ok(endpoint.follower.held)
+        endpoint.persist(f)?;
+        endpoint.save_kernel_progress();
+        endpoint.gate.state = GateState::Frozen;
+        Ok(endpoint.held())
     }
 
     /// Opens the gate as leader of `view`, with a log that ends at `last_op`. This starts a new epoch with no
@@ -80,64 +129,56 @@ impl Gate<'_> {
 
     fn open(&mut self, state: GateState, view: View, leader: ReplicaId, last_op: OpNumber) -> Result<Epoch> {
         let endpoint = &mut *self.0;
-        if endpoint.state != GateState::Frozen {
-            // Opening over an open gate would lose what was acknowledged and not yet drained.
-            let is = role_name(endpoint.state);
-            return Err(Error::Role { what: "opening the gate", needs: "be frozen", is });
-        }
+        // Opening an open gate would lose ops that were acknowledged but not yet drained.
+        endpoint.gate.require(GateState::Frozen, "opening the gate")?;
         if leader.index() >= endpoint.config.members.len() {
             return Err(Error::Config(format!("leader {leader} is not a member")));
         }
         // U9: an opening in the same view makes nothing new of what was heard in it before.
-        let same_view = endpoint.epoch != Epoch(0) && (endpoint.view, endpoint.leader_id) == (view, leader);
-        endpoint.hearing.open(same_view, leader, last_op);
-        (endpoint.state, endpoint.view, endpoint.leader_id) = (state, view, leader);
+        let same_view =
+            endpoint.gate.epoch != Epoch(0) && (endpoint.gate.view, endpoint.gate.leader) == (view, leader);
+        endpoint.receiver.restart(same_view, leader, last_op);
+        (endpoint.gate.state, endpoint.gate.view, endpoint.gate.leader) = (state, view, leader);
         endpoint.leader.restart(endpoint.next_epoch());
-        endpoint.follower.restart(last_op);
-        endpoint.commit_told = OpNumber(0);
         if let Err(e) = endpoint.reopen(true) {
-            endpoint.state = GateState::Frozen;
+            endpoint.gate.state = GateState::Frozen;
             return Err(e);
         }
-        Ok(endpoint.epoch)
+        Ok(endpoint.gate.epoch)
     }
 }
 
 impl Endpoint {
-    /// A new opening at the op that is held. `fresh`: as something else than before.
+    /// Starts a new epoch at the last delivered op. `fresh` is false if nothing but the tail has changed.
     pub(super) fn reopen(&mut self, fresh: bool) -> Result<()> {
+        assert!(self.gate.state != GateState::Frozen, "U6: an opening needs a role");
+        assert!(self.receiver.is_persisted(), "U2: an opening would discard ops that are not persisted");
         if !fresh {
-            self.keep_words();
+            self.save_kernel_progress();
         }
-        self.epoch = self.next_epoch();
+        self.gate.epoch = self.next_epoch();
         self.path.open(&Opening {
-            state: self.state,
-            epoch: self.epoch,
-            view: self.view,
-            leader: self.leader_id,
-            tail: self.follower.held,
+            state: self.gate.state,
+            epoch: self.gate.epoch,
+            view: self.gate.view,
+            leader: self.gate.leader,
+            tail: self.held(),
             fresh,
-            heard: self.hearing.leader(),
+            heard: self.receiver.leader_progress(),
         })?;
-        self.tell_durable();
+        self.publish_durable();
+        Ok(())
+    }
+
+    /// Freezes without draining, because the caller cannot persist any more entries.
+    pub(super) fn force_freeze(&mut self) -> Result<()> {
+        self.path.freeze()?;
+        self.gate.state = GateState::Frozen;
         Ok(())
     }
 
     fn next_epoch(&self) -> Epoch {
-        let again = self.plants().same_epoch && self.epoch != Epoch(0);
-        if again { self.epoch } else { self.epoch.next() }
-    }
-
-    /// F8: what is durable is tagged with the epoch too.
-    pub(super) fn tell_durable(&mut self) {
-        if let Some(durable) = self.follower.durable().filter(|op| op.0 > 0) {
-            self.path.durable(self.epoch, durable);
-        }
-    }
-
-    /// F10, U9: what the kernel has heard is tagged with the epoch and would end with it.
-    fn keep_words(&mut self) {
-        self.follower.commit = self.follower.commit.max(self.path.commit_seen(self.epoch));
-        self.hearing.keep(self.path.heard(self.epoch));
+        let again = self.plants().same_epoch && self.gate.epoch != Epoch(0);
+        if again { self.gate.epoch } else { self.gate.epoch.next() }
     }
 }

@@ -120,6 +120,10 @@ impl Leader {
     }
 
     pub fn begin(&mut self, round: Round) {
+        assert!(
+            self.independent == if round.independent { self.rounds.len() } else { 0 },
+            "L4: rounds of both kinds are in flight"
+        );
         self.independent += usize::from(round.independent);
         self.sent = self.sent.max(round.last);
         self.rounds.push_back(InFlight { round, votes: ReplicaSet::EMPTY });

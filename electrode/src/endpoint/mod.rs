@@ -1,69 +1,51 @@
 //! The endpoint: one replica's connection to its group, on one UDP address.
 //!
 //! `elec_broadcast` queues a round, and `flush` or the next poll sends it. Packets that no kernel program
-//! consumed are handled here by the same [rules](crate::rules). `elec_poll_message` delivers logged batches,
+//! consumed are handled here by the same rules. `elec_poll_message` delivers logged batches,
 //! completed rounds and application messages.
+//!
+//! [`Endpoint`] owns the socket, the fast path and five components: sender, receiver, gate, path monitor and
+//! read cache. Each component's state is private to its module.
 
-mod answers;
 #[cfg(feature = "tokio")]
 mod async_endpoint;
-mod bypass;
-mod carriers;
-mod drops;
-mod follower;
+mod fragments;
 mod gate;
-mod hearing;
 pub(crate) mod leader;
-mod moves;
+mod monitor;
 mod open;
-mod pace;
-mod paths;
-mod pieces;
-mod receive;
-mod refusals;
-mod send;
-#[cfg(feature = "simulation")]
-mod simulated;
-mod tails;
-mod threads;
-mod train;
+mod read_cache;
+mod receiver;
+mod sender;
 mod wait;
 
 use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
-use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-pub use self::answers::{Again, Answers, Rests};
 #[cfg(feature = "tokio")]
 pub use self::async_endpoint::AsyncEndpoint;
 pub use self::gate::Gate;
 pub use self::leader::Round;
 pub use self::open::Choice;
+pub use self::read_cache::{Again, Answers, Rests};
 pub use self::wait::Patience;
 
-use self::answers::Table;
-use self::bypass::Bypass;
-use self::carriers::Carriers;
-use self::follower::{Follower, LastBatch};
-use self::hearing::Hearing;
+use self::gate::GateControl;
 use self::leader::Leader;
-use self::paths::Paths;
-use self::pieces::Pieces;
-use self::refusals::Refusals;
-use self::send::Burst;
-use self::train::Train;
+use self::monitor::PathMonitor;
+use self::read_cache::ReadCache;
+use self::receiver::Receiver;
+use self::sender::Sender;
 use crate::auth::Keys;
 use crate::backend::FastPath;
-#[cfg(feature = "ebpf")]
 use crate::backend::Logged;
 use crate::clock::Clock;
 use crate::config::EndpointConfig;
 use crate::error::{Error, Result};
 use crate::net::socket::BatchSocket;
 use crate::stats::Stats;
-use crate::types::{Epoch, OpNumber, ReplicaId, ReplicaSet, View};
-use crate::wire::Origin;
+use crate::types::{OpNumber, ReplicaId, ReplicaSet, View};
 use crate::words::GateState;
 
 /// An event delivered by [`Endpoint::elec_poll_message`].
@@ -168,21 +150,16 @@ impl Keeping<'_> {
     }
 }
 
-#[cfg(feature = "ebpf")]
 impl<'a> From<Logged<'a>> for Event<'a> {
     fn from(Logged { view, first, last, payload, .. }: Logged<'a>) -> Self {
         Self::Logged { view, first, last, payload }
     }
 }
 
-/// A busy endpoint polls so often that even a look at the clock each time would be felt. An idle one looks when it goes to sleep.
-const LOOK_POLLS: u32 = 64;
-/// Between two looks at the network around.
-const LOOK_INTERVAL_NS: u64 = 500_000_000;
-
 /// Rules of the user-space half broken on purpose, to prove that checkers notice (`paper-notes/rules.md`, "Planted bugs"). All
 /// off; only a simulation can switch one on.
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq, Hash)]
+#[doc(hidden)]
 pub struct Plants {
     /// A5, U8: user space appends while the kernel may.
     pub append_beside_kernel: bool,
@@ -225,12 +202,6 @@ pub struct Plants {
 pub struct Endpoint {
     config: EndpointConfig,
     payload_bytes_max: usize,
-    paths: Paths,
-    pieces: Pieces,
-    bypass: Bypass,
-    look_at: u64,
-    polls: u32,
-    origin: Origin,
     socket: BatchSocket,
     /// `udp-multicast` only: where the group's packets arrive.
     group_socket: Option<BatchSocket>,
@@ -241,31 +212,14 @@ pub struct Endpoint {
     clock: Clock,
     /// Rules broken on purpose; none but in a simulation.
     plants: Plants,
-    carriers: Carriers,
-    refusals: Refusals,
-    burst: Option<Burst>,
-    train: Train,
-    state: GateState,
-    view: View,
-    leader_id: ReplicaId,
-    epoch: Epoch,
-    follower: Follower,
+    gate: GateControl,
+    sender: Sender,
+    receiver: Receiver,
     leader: Leader,
-    last_batch: LastBatch,
-    incarnations: [u32; crate::abi::MEMBERS_MAX],
-    commit_told: OpNumber,
-    /// What is logged outlives the process, and whether some of it is still to be kept by the caller.
-    keeps_log: bool,
-    is_unkept: bool,
-    /// Commits and messages sent, in this life (U9).
-    sent: u64,
-    hearing: Hearing,
-    /// Messages to members leave each by itself, for each gets a departure time.
-    is_paced: bool,
+    monitor: PathMonitor,
+    read_cache: ReadCache,
     /// Events of the polls since the last wait: plain sockets take many polls for what batches bring at once.
     events_since_wait: usize,
-    answers: Table,
-    last_leader_ns: u64,
     /// D4: when filters run out that were on this machine's interfaces at the opening, and may be an earlier life's.
     earlier_filters_end_ns: u64,
     stats: Stats,
@@ -297,39 +251,6 @@ impl Endpoint {
         Gate(self)
     }
 
-    /// Returns the last op delivered in [`Event::Logged`], or the op with which the gate was opened since.
-    #[doc(alias = "last_op")]
-    pub fn held(&self) -> OpNumber {
-        self.follower.held
-    }
-
-    /// Makes acknowledged ops survive a crash of this process.
-    ///
-    /// Creates the directory `log` on a BPF file system and pins the kernel log there ([`crate::kept`]). Ops
-    /// that user space logs are acknowledged once the caller has persisted them ([`Event::Keep`]). The caller
-    /// must also persist its log before each opening of the gate.
-    ///
-    /// # Errors
-    ///
-    /// [`Error::Role`] if the gate has ever been opened. Also fails if the log cannot be pinned in `log`.
-    #[doc(alias = "pin_log")]
-    pub fn keep_log(&mut self, log: &Path) -> Result<()> {
-        if self.epoch != Epoch(0) {
-            let is = role_name(self.state);
-            return Err(Error::Role { what: "keeping the log", needs: "be new", is });
-        }
-        if self.path.appends() {
-            self.path.pin_log(log)?;
-        }
-        self.keeps_log = true;
-        Ok(())
-    }
-
-    /// Returns whether [`Endpoint::keep_log`] is in effect.
-    pub fn keeps_log(&self) -> bool {
-        self.keeps_log
-    }
-
     /// Replaces the keys. The endpoint then sends with the new sending key and accepts both keys of the set.
     /// [`crate::auth`] describes the steps of a rotation.
     ///
@@ -354,20 +275,6 @@ impl Endpoint {
         Ok(())
     }
 
-    /// Counts acks from `peer` only if they carry this incarnation. With 0, none count (L2).
-    pub fn expect_incarnation(&mut self, peer: ReplicaId, incarnation: u32) {
-        let before = std::mem::replace(&mut self.incarnations[peer.index()], incarnation);
-        self.path.expect_incarnation(peer, incarnation);
-        if before != incarnation {
-            // It counts from 1 again.
-            let leads = peer == self.leader_id;
-            self.hearing.introduce(peer, incarnation, leads);
-            if leads && self.state == GateState::Follow {
-                self.path.restart_count(self.epoch, self.hearing.leader().count);
-            }
-        }
-    }
-
     /// Returns the highest op that `peer` has acknowledged since the gate was opened. [`Gate::lead`] resets
     /// it to 0. Acks are cumulative, so the peer's first ack restores it.
     #[doc(alias = "match_index")]
@@ -384,12 +291,7 @@ impl Endpoint {
     /// Returns the peers that the broadcast offload currently reaches: those with a resolved next hop. Empty
     /// without the offload.
     pub fn reached_by_carrier(&self) -> ReplicaSet {
-        self.path.reached(self.paths.peers(&self.config))
-    }
-
-    /// Returns the peers that the broadcast of the round ending at `op` missed (L7). Each is reported once.
-    pub fn take_missed(&mut self, op: OpNumber) -> ReplicaSet {
-        self.train.missed.remove(&op).unwrap_or_else(|| self.path.take_missed(op))
+        self.path.reached(self.monitor.peers(&self.config))
     }
 
     /// Delivers pending events to `f` without blocking, and returns their number (paper section 4.4).
@@ -409,57 +311,22 @@ impl Endpoint {
         };
         self.flush()?;
         self.path.renew_lease();
-        self.polls = self.polls.wrapping_add(1);
-        if self.polls.is_multiple_of(LOOK_POLLS) {
-            self.look_around();
-        }
-        self.drain(&mut f);
-        let mut taken = 0;
-        let mut held_over = false;
-        while taken < budget {
-            let received = self.receive(&mut f, &mut held_over)?;
-            taken += received.datagrams;
-            // U8: while the log is ours, until the socket is empty; what came meanwhile is in it.
-            if received.datagrams == 0 || !(received.more || held_over) {
-                break;
-            }
-        }
-        self.close_gap(&mut f, &mut held_over)?;
-        self.keep(&mut f)?;
-        if held_over {
-            // U8: the socket is empty, or the budget is used up; what comes after the opening is the kernel's again, and what
-            // came before it is in the socket for the next poll.
-            self.reopen(false)?;
-        }
-        self.send_acks();
-        self.tell(&mut f);
+        self.monitor_if_due();
+        self.receive(budget, &mut f)?;
+        self.report_progress(&mut f);
         self.flush()?;
         self.events_since_wait += events;
         Ok(events)
     }
 
-    /// What nobody announces: a network that changed.
-    fn look_around(&mut self) {
-        let now = self.now_ns();
-        if now >= self.look_at {
-            self.look_at = now + LOOK_INTERVAL_NS;
-            self.paths.look(&self.config);
-            self.look_for_bypass();
-            // A simulated network has no filters.
-            if self.wait.is_some() {
-                self.refusals.ask_anew();
-            }
-        }
-    }
-
-    /// What ships keeps every rule: only a build for the simulation looks.
+    /// Planted bugs are compiled out without the feature `simulation`.
     fn plants(&self) -> Plants {
         if cfg!(feature = "simulation") { self.plants } else { Plants::default() }
     }
 
-    /// Tells what follows from words rather than packets: quorums, commit numbers, gaps.
-    fn tell(&mut self, f: &mut dyn FnMut(Event<'_>)) {
-        match self.state {
+    /// Reports the events that follow from state rather than from one packet: quorums, commits and gaps.
+    fn report_progress(&mut self, f: &mut dyn FnMut(Event<'_>)) {
+        match self.gate.state() {
             GateState::Lead => {
                 let members = self.config.members.len();
                 let plants = self.plants();
@@ -470,30 +337,9 @@ impl Endpoint {
                     f(Event::Quorum { first: done.first, last: done.last, tag: done.tag });
                 });
             }
-            GateState::Follow => {
-                // F10: in this opening of the gate.
-                let commit = self.follower.commit.max(self.path.commit_seen(self.epoch));
-                self.follower.commit = commit;
-                if commit > self.commit_told {
-                    self.commit_told = commit;
-                    f(Event::Commit { view: self.view, commit });
-                }
-                if let Some((have, missing)) = self.follower.take_gap() {
-                    f(Event::Gap { have, missing });
-                }
-            }
+            GateState::Follow => self.report_commit_and_gap(f),
             GateState::Frozen => {}
         }
-    }
-
-    /// Returns when the kernel or user space last received a fresh packet from the leader, in
-    /// `CLOCK_MONOTONIC` nanoseconds (U9).
-    ///
-    /// A valid packet is fresh if it carries new ops or is a new Commit. Replays do not count. The kernel's
-    /// timestamps can be early by [`COARSE_LAG_NS`](crate::clock::COARSE_LAG_NS).
-    #[doc(alias = "heartbeat")]
-    pub fn last_leader_ns(&self) -> u64 {
-        self.last_leader_ns.max(self.path.last_leader_ns())
     }
 
     /// Returns the time after which the programs of this member's previous incarnation can no longer
@@ -535,17 +381,46 @@ impl Endpoint {
     pub fn stats(&self) -> Result<Stats> {
         let mut stats = self.stats.clone();
         stats.socket = self.socket.stats();
-        stats.dropped_early = self.follower.dropped;
+        stats.dropped_early = self.receiver.follower().dropped;
         stats.kernel = self.path.verdicts()?;
         (stats.program_runs, stats.program_ns) = self.path.time_of_programs();
         Ok(stats)
     }
-}
 
-fn role_name(state: GateState) -> &'static str {
-    match state {
-        GateState::Frozen => "frozen",
-        GateState::Follow => "following",
-        GateState::Lead => "leading",
+    /// Replaces the members' addresses while the kernel programs keep running. The old addresses are no
+    /// longer accepted.
+    ///
+    /// `members` lists all members by index. With [`may_grow`](EndpointConfig::may_grow), new ones can be
+    /// appended. The caller must update every endpoint, and ensure that only one process acts as each member.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Config`] if the list is invalid, changes this endpoint's address, removes a member, or adds
+    /// one without `may_grow`; [`Error::Io`] if flushing fails.
+    pub fn move_members(&mut self, members: &[SocketAddr]) -> Result<()> {
+        let config = EndpointConfig { members: members.to_vec(), ..self.config.clone() };
+        config.validate()?;
+        let before = self.config.members.len();
+        if members.len() < before
+            || members.len() > before && !config.may_grow
+            || config.addr() != self.config.addr()
+        {
+            let reason = "an endpoint cannot change its own address or remove members, and adds members only with `may_grow`: open a new one";
+            return Err(Error::Config(reason.into()));
+        }
+        // What is queued is for where they were.
+        self.flush()?;
+        for member in config.peers().iter() {
+            let to = config.members[member.index()];
+            if self.config.members.get(member.index()) != Some(&to) {
+                self.path.move_member(member, to);
+            }
+            if member.index() >= before {
+                self.expect_incarnation(member, config.peer_incarnation);
+            }
+        }
+        self.config = config;
+        self.monitor.refresh_mtu(&self.config);
+        Ok(())
     }
 }

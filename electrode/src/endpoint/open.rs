@@ -9,10 +9,7 @@ use std::time::{Duration, Instant};
 
 use socket2::Socket;
 
-use super::answers::Table;
-use super::{
-    Bypass, Carriers, Endpoint, Follower, Hearing, LastBatch, Leader, Paths, Pieces, Plants, Refusals,
-};
+use super::{Endpoint, GateControl, Leader, PathMonitor, Plants, ReadCache, Receiver, Sender};
 use crate::backend::FastPath;
 #[cfg(feature = "ebpf")]
 use crate::backend::ebpf::earlier_filters_end_ns;
@@ -25,9 +22,6 @@ use crate::net::Netlink;
 use crate::net::socket::{BatchSocket, Calls};
 use crate::net::{Interface, holders, joins_received};
 use crate::stats::Stats;
-use crate::types::{Epoch, OpNumber, ReplicaId, View};
-use crate::wire::Origin;
-use crate::words::GateState;
 
 /// The backend and hook that an endpoint uses.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -92,7 +86,7 @@ impl Endpoint {
         let interface = find(&config)?;
         let room = config.payload_room(interface.mtu as usize);
         let payload_bytes_max = config.payload_bytes_max.unwrap_or(room);
-        let paths = Paths::open(&config)?;
+        let monitor = PathMonitor::open(&config)?;
 
         // Before there are any of our own.
         let earlier_filters_end_ns = earlier_filters_end_ns();
@@ -127,7 +121,7 @@ impl Endpoint {
         .map_err(Error::io("epoll"))?;
 
         let mut endpoint = Self::closed(config, payload_bytes_max, socket, path, choice);
-        endpoint.paths = paths;
+        endpoint.monitor = monitor;
         endpoint.group_socket = group_socket;
         endpoint.wait = Some(wait);
         endpoint.earlier_filters_end_ns = earlier_filters_end_ns;
@@ -135,31 +129,22 @@ impl Endpoint {
     }
 
     /// An endpoint with its gate frozen.
-    pub(super) fn closed(
+    fn closed(
         config: EndpointConfig,
         payload_bytes_max: usize,
         socket: BatchSocket,
         path: Box<dyn FastPath>,
         choice: Choice,
     ) -> Self {
-        let origin = Origin {
-            group: config.group,
-            config_hash: config.wire_hash(),
-            sender: Some(config.me),
-            incarnation: config.incarnation,
-        };
-        let incarnations = [config.peer_incarnation; crate::abi::MEMBERS_MAX];
-        let follower = Follower::new(config.acks);
-        let paths = Paths::wide(&config);
         Self {
+            gate: GateControl::new(),
+            sender: Sender::new(&config),
+            receiver: Receiver::new(&config),
+            leader: Leader::default(),
+            monitor: PathMonitor::unlimited(&config),
+            read_cache: ReadCache::default(),
             config,
             payload_bytes_max,
-            paths,
-            pieces: Pieces::default(),
-            bypass: Bypass::default(),
-            look_at: 0,
-            polls: 0,
-            origin,
             socket,
             group_socket: None,
             path,
@@ -167,30 +152,37 @@ impl Endpoint {
             wait: None,
             clock: Clock::Monotonic,
             plants: Plants::default(),
-            carriers: Carriers::default(),
-            refusals: Refusals::default(),
-            burst: None,
-            train: Default::default(),
-            is_paced: false,
-            state: GateState::Frozen,
-            view: View(0),
-            leader_id: ReplicaId(0),
-            epoch: Epoch(0),
-            follower,
-            leader: Leader::default(),
-            last_batch: LastBatch::default(),
-            incarnations,
-            commit_told: OpNumber(0),
-            keeps_log: false,
-            is_unkept: false,
-            sent: 0,
-            hearing: Hearing::default(),
             events_since_wait: 0,
-            answers: Table::default(),
-            last_leader_ns: 0,
             earlier_filters_end_ns: 0,
             stats: Stats::default(),
         }
+    }
+
+    /// Opens the endpoint with its gate frozen. [`Endpoint::wait`] does not wait here: arm, let time pass,
+    /// disarm.
+    #[cfg(feature = "simulation")]
+    #[doc(hidden)]
+    pub fn open_simulated(
+        config: EndpointConfig,
+        transport: Box<dyn crate::net::socket::Transport>,
+        path: Box<dyn FastPath>,
+        clock: Clock,
+        plants: Plants,
+    ) -> Result<Self> {
+        config.validate()?;
+        let room = config.payload_room(1500);
+        let payload_bytes_max = config.payload_bytes_max.unwrap_or(room);
+        let choice = Choice { backend: "simulated", hook: "none", reason: None };
+        let socket = BatchSocket::simulated(transport);
+        let mut endpoint = Self::closed(config, payload_bytes_max, socket, path, choice);
+        endpoint.clock = clock;
+        endpoint.plants = plants;
+        // What opening the real thing does: nobody's acks count but those of the lives that are expected.
+        for peer in endpoint.config.peers().iter() {
+            let incarnation = endpoint.config.peer_incarnation;
+            endpoint.path.expect_incarnation(peer, incarnation);
+        }
+        Ok(endpoint)
     }
 }
 
@@ -421,6 +413,7 @@ mod tests {
     #[test]
     fn a_nic_gets_native_xdp_only_on_request() {
         use crate::fabric::{Fabric, FabricConfig};
+        use crate::types::ReplicaId;
 
         let Ok(fabric) = Fabric::new(FabricConfig { hosts: 2, ..FabricConfig::default() }) else {
             electrode_testkit::skip("a_nic_gets_native_xdp_only_on_request", "it needs root");

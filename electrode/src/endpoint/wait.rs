@@ -53,20 +53,20 @@ impl Endpoint {
     /// Arms the doorbells before you wait on [`Endpoint::fd`]. Returns `false`, with nothing armed, if events
     /// are already pending.
     pub fn arm(&mut self, patience: Patience) -> bool {
-        let wake = match self.state {
+        let wake = match self.gate.state() {
             GateState::Lead => Wake { on_quorum: self.leader.in_flight() > 0, ..Wake::default() },
             GateState::Follow if self.path.appends() => {
-                let next = self.follower.held.next();
+                let next = self.held().next();
                 match patience {
                     Patience::Eager => Wake {
                         at_op: Some(next),
-                        at_commit: Some(self.follower.commit.next()),
+                        at_commit: Some(self.receiver.follower().commit.next()),
                         on_quorum: false,
                     },
                     Patience::Batch(ops) => {
-                        let at = crate::types::OpNumber(self.follower.held.0 + ops);
+                        let at = crate::types::OpNumber(self.held().0 + ops);
                         // Early batches wait for the end of a hole, and for no op before it: a ring costs more than an op.
-                        let at = self.follower.gap_end().map_or(at, |end| end.max(next).min(at));
+                        let at = self.receiver.follower().gap_end().map_or(at, |end| end.max(next).min(at));
                         Wake { at_op: Some(at), ..Wake::default() }
                     }
                 }
@@ -78,12 +78,12 @@ impl Endpoint {
         }
         self.path.arm(wake);
         // What happened before the bell was armed did not ring it.
-        let due = match self.state {
+        let due = match self.gate.state() {
             GateState::Lead => self.leader.would_complete(&*self.path),
             _ => {
                 let tail = self.path.tail();
                 wake.at_op.is_some_and(|op| tail >= op)
-                    || wake.at_commit.is_some_and(|op| self.path.commit_seen(self.epoch) >= op)
+                    || wake.at_commit.is_some_and(|op| self.path.commit_seen(self.gate.epoch()) >= op)
             }
         };
         if due {
@@ -106,14 +106,14 @@ impl Endpoint {
     /// Returns whether the kernel has counted a quorum that the next poll will report, even with a budget of
     /// zero. Makes no system call.
     pub fn has_quorum(&self) -> bool {
-        self.state == GateState::Lead && self.leader.would_complete(&*self.path)
+        self.gate.state() == GateState::Lead && self.leader.would_complete(&*self.path)
     }
 
     /// Looks for `time` without sleeping, where that pays; whether there is something to poll. Gives way to whoever else wants the CPU.
     fn look(&mut self, time: Duration) -> bool {
         let events = std::mem::take(&mut self.events_since_wait);
         let pays = events > 0 && (events <= QUIET_EVENTS || self.path.appends());
-        if time.is_zero() || !pays || self.state == GateState::Follow {
+        if time.is_zero() || !pays || self.gate.state() == GateState::Follow {
             return false;
         }
         let fd = self.fd().as_raw_fd();
@@ -156,7 +156,7 @@ impl Endpoint {
     #[doc(alias = "unpark")]
     pub fn wake_up(&mut self) {
         self.path.disarm();
-        self.look_around();
+        self.check_network();
     }
 
     /// Flushes queued sends and blocks until there is something to poll or `timeout` elapses.
@@ -176,6 +176,11 @@ impl Endpoint {
             Err(e) if e.kind() != io::ErrorKind::Interrupted => Err(Error::io("epoll_wait")(e)),
             _ => Ok(()),
         }
+    }
+
+    /// Changes [`busy_poll`](crate::config::EndpointConfig::busy_poll).
+    pub fn set_busy_poll(&mut self, time: std::time::Duration) {
+        self.config.busy_poll = time;
     }
 }
 

@@ -14,19 +14,13 @@ use crate::wire::{self, Batch};
 /// Batches that may wait for earlier ones; more are dropped and sent again by the leader (L6).
 const EARLY_MAX: usize = 4096;
 
-/// An ack to send, and how far it reaches.
-#[derive(Copy, Clone, Debug)]
-pub(super) struct Ack {
-    pub header: Header,
-}
-
 /// What the follower holds and waits for.
 #[derive(Default)]
-pub(super) struct Follower {
+pub(crate) struct Follower {
     /// Last contiguous op that was handed over.
     pub held: OpNumber,
     early: BTreeMap<u64, (Header, Box<[u8]>)>,
-    acks: Vec<Ack>,
+    acks: Vec<Header>,
     /// Highest commit number seen in a packet that passed F1 to F4.
     pub commit: OpNumber,
     /// Last missing op of the gap that was reported last.
@@ -69,7 +63,7 @@ impl Follower {
     }
 
     /// Sorts a Prepare that passed F1 to F4. What the kernel logged has been drained before.
-    pub fn arrive(&mut self, header: &Header, payload: &[u8]) -> Arrival {
+    pub(super) fn arrive(&mut self, header: &Header, payload: &[u8]) -> Arrival {
         match rules::position(self.held, header.first(), header.last()) {
             Append::New => Arrival::Next,
             Append::Duplicate => {
@@ -133,21 +127,21 @@ impl Follower {
         }
         match self.acks.last_mut() {
             Some(last)
-                if last.header.round_tag == header.round_tag
-                    && last.header.leader_epoch == header.leader_epoch
-                    && last.header.view == header.view =>
+                if last.round_tag == header.round_tag
+                    && last.leader_epoch == header.leader_epoch
+                    && last.view == header.view =>
             {
-                if last.header.last() < header.last() {
-                    last.header = header;
+                if last.last() < header.last() {
+                    *last = header;
                 }
             }
-            _ => self.acks.push(Ack { header }),
+            _ => self.acks.push(header),
         }
     }
 
     /// Acks to send now: PrepareOk headers.
     pub fn take_acks(&mut self, me: ReplicaId, incarnation: u32) -> impl Iterator<Item = Header> + '_ {
-        self.acks.drain(..).map(move |ack| wire::prepare_ok(&ack.header, me, incarnation, ack.header.last()))
+        self.acks.drain(..).map(move |ack| wire::prepare_ok(&ack, me, incarnation, ack.last()))
     }
 
     /// A gap that has not been reported: (held, last missing op). Looked for at every poll, for closing one

@@ -9,7 +9,7 @@ use crate::error::{Error, Result};
 use crate::rules::same_address;
 use crate::types::ReplicaSet;
 
-/// Packets for members in one flush from which on it is shared: a carrier that is parted passes the stack twice.
+/// Packets for members in one flush from which on it is shared: a template that is parted passes the stack twice.
 const SHARED_MIN: usize = 3;
 
 impl Endpoint {
@@ -25,11 +25,11 @@ impl Endpoint {
         self.socket.set_courier(on).map_err(Error::io("starting the TX thread"))
     }
 
-    /// Before a flush, and before tags are made: a carrier's names whom it is for.
-    pub(super) fn share_with_courier(&mut self) {
+    /// Before a flush, and before tags are made: a template's names whom it is for.
+    pub(super) fn share_with_tx_thread(&mut self) {
         let (members, carrier) = (&self.config.members, self.path.carrier());
         let is_home = |of: ReplicaSet, to| of.iter().any(|member| same_address(members[member.index()], to));
-        let peers = self.paths.peers(&self.config);
+        let peers = self.monitor.peers(&self.config);
         if !self.socket.may_share(SHARED_MIN, |to| Some(to) == carrier || is_home(peers, to)) {
             return;
         }
@@ -48,7 +48,7 @@ impl Endpoint {
             more += usize::from(leave == [true; 2]);
             leave
         });
-        self.carriers.send_along(more);
+        self.sender.templates.send_along(more);
         self.stats.carriers += more as u64;
     }
 }

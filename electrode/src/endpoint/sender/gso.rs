@@ -1,8 +1,6 @@
-//! Prepares that leave as one packet, which the device cuts apart (UDP_SEGMENT; F12). The stack, the program that makes copies and every
-//! virtual cable carry it once; on a wire each is a datagram of its own.
+//! GSO batches (UDP_SEGMENT; F12): several Prepares cross the stack and the broadcast program as one packet.
 //!
-//! A device cuts into equal lengths, so the shorter ones are filled up. Which length that is, is known when the last one has come:
-//! until then they wait here.
+//! The device cuts segments of equal length, so shorter Prepares are padded. They wait here until that length is known.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -27,7 +25,7 @@ pub(super) fn longest(datagrams: &[Datagram<'_>]) -> usize {
     datagrams.iter().map(|(_, payload)| payload.len()).max().unwrap_or(0)
 }
 
-/// One datagram, or those of a train, in the socket's arena.
+/// One datagram, or those of a GSO batch, in the socket's arena.
 pub(super) struct Packet {
     pub all: Range<usize>,
     /// Length of each but the last.
@@ -35,9 +33,9 @@ pub(super) struct Packet {
     pub last: Range<usize>,
 }
 
-/// One Prepare of a train.
+/// One Prepare of a GSO batch.
 #[derive(Debug)]
-struct Car {
+struct Segment {
     round: Round,
     header: Header,
     payload: Range<usize>,
@@ -45,28 +43,31 @@ struct Car {
 
 /// The Prepares that wait for more, and what became of those before them.
 #[derive(Debug, Default)]
-pub(super) struct Train {
+pub(super) struct GsoBatch {
     is_on: bool,
-    cars: Vec<Car>,
+    segments: Vec<Segment>,
     payloads: Vec<u8>,
-    /// Rounds that carriers take with the next flush, each behind the first round of its train.
+    /// Rounds that templates take with the next flush, each behind the first round of its GSO batch.
     carried: Vec<(OpNumber, OpNumber)>,
     /// Who has missed them, until that is told.
-    pub missed: BTreeMap<OpNumber, ReplicaSet>,
+    missed: BTreeMap<OpNumber, ReplicaSet>,
 }
 
-impl Train {
+impl GsoBatch {
     fn longest(&self) -> usize {
-        self.cars.iter().map(|car| car.payload.len()).max().unwrap_or(0)
+        self.segments.iter().map(|segment| segment.payload.len()).max().unwrap_or(0)
     }
 
     /// Whether a round with such a payload can be the next one. The last one may be as short as it likes.
     fn takes(&self, round: &Round, bytes: usize) -> bool {
-        let Some(Car { round: before, .. }) = self.cars.last() else { return true };
+        let Some(Segment { round: before, .. }) = self.segments.last() else { return true };
         let each = HEADER_BYTES + self.longest().max(bytes);
         (before.last.next(), before.targets) == (round.first, round.targets)
-            && self.cars.len() < TRAIN_MAX.min(JOINED_BYTES_MAX / each)
-            && self.cars.iter().all(|car| each - HEADER_BYTES - car.payload.len() <= each / FILLED_PART)
+            && self.segments.len() < TRAIN_MAX.min(JOINED_BYTES_MAX / each)
+            && self
+                .segments
+                .iter()
+                .all(|segment| each - HEADER_BYTES - segment.payload.len() <= each / FILLED_PART)
     }
 }
 
@@ -86,51 +87,58 @@ impl Endpoint {
     /// version 0.1.0, may lose Prepares of a batch, which must then be [resent](Endpoint::resend).
     #[doc(alias = "GSO")]
     pub fn send_trains(&mut self, on: bool) {
-        self.train.is_on = on && self.config.backend != Backend::Udp(UdpSend::Sendto);
+        self.sender.gso.is_on = on && self.config.backend != Backend::Udp(UdpSend::Sendto);
     }
 
-    /// Keeps a Prepare for the train, if it may be part of one.
-    pub(super) fn board_train(&mut self, round: &Round, header: Header, payload: &[u8]) -> bool {
-        // Only the last of a train is acknowledged.
-        if !self.train.is_on || round.independent || payload.len() > self.payload_bytes_whole() {
+    /// Keeps a Prepare for the GSO batch, if it may be part of one.
+    pub(super) fn add_to_gso_batch(&mut self, round: &Round, header: Header, payload: &[u8]) -> bool {
+        // Only the last of a GSO batch is acknowledged.
+        if !self.sender.gso.is_on || round.independent || payload.len() > self.payload_bytes_whole() {
             return false;
         }
-        if !self.train.takes(round, payload.len()) {
-            self.queue_train();
+        if !self.sender.gso.takes(round, payload.len()) {
+            self.queue_gso_batch();
         }
-        let Train { cars, payloads, .. } = &mut self.train;
-        cars.push(Car { round: *round, header, payload: payloads.len()..payloads.len() + payload.len() });
+        let GsoBatch { segments, payloads, .. } = &mut self.sender.gso;
+        segments.push(Segment {
+            round: *round,
+            header,
+            payload: payloads.len()..payloads.len() + payload.len(),
+        });
+        assert!(segments.len() <= TRAIN_MAX, "F12: a GSO batch has too many segments");
         payloads.extend_from_slice(payload);
         true
     }
 
     /// Queues what waits: before anything else is, so that all leaves in its order.
     #[inline]
-    pub(super) fn queue_train(&mut self) {
-        if self.train.cars.is_empty() {
+    pub(crate) fn queue_gso_batch(&mut self) {
+        if self.sender.gso.segments.is_empty() {
             return;
         }
-        let mut train = std::mem::take(&mut self.train);
+        let mut batch = std::mem::take(&mut self.sender.gso);
         let prepares: [Datagram<'_>; TRAIN_MAX] = std::array::from_fn(|nth| {
-            let car = train.cars.get(nth).unwrap_or(&train.cars[0]);
-            (car.header, &train.payloads[car.payload.clone()])
+            let segment = batch.segments.get(nth).unwrap_or(&batch.segments[0]);
+            (segment.header, &batch.payloads[segment.payload.clone()])
         });
         // The way may have become narrower since they came.
-        let together = if train.longest() <= self.payload_bytes_whole() { TRAIN_MAX } else { 1 };
-        for (cars, prepares) in train.cars.chunks(together).zip(prepares.chunks(together)) {
-            let (first, last) = (cars[0].round, cars[cars.len() - 1].round.last);
-            if self.queue_prepares(&Round { last, ..first }, &prepares[..cars.len()]) && cars.len() > 1 {
-                train.carried.extend(cars.iter().map(|car| (first.last, car.round.last)));
+        let together = if batch.longest() <= self.payload_bytes_whole() { TRAIN_MAX } else { 1 };
+        for (segments, prepares) in batch.segments.chunks(together).zip(prepares.chunks(together)) {
+            let (first, last) = (segments[0].round, segments[segments.len() - 1].round.last);
+            if self.queue_prepares(&Round { last, ..first }, &prepares[..segments.len()])
+                && segments.len() > 1
+            {
+                batch.carried.extend(segments.iter().map(|segment| (first.last, segment.round.last)));
             }
         }
-        train.cars.clear();
-        train.payloads.clear();
-        self.train = train;
+        batch.segments.clear();
+        batch.payloads.clear();
+        self.sender.gso = batch;
     }
 
-    /// L7, after a flush: the program notes in a train's first round who has missed it, which holds for all.
-    pub(super) fn note_missed_trains(&mut self) {
-        let Train { carried, missed, .. } = &mut self.train;
+    /// L7, after a flush: the program notes in a GSO batch's first round who has missed it, which holds for all.
+    pub(super) fn note_missed_batches(&mut self) {
+        let GsoBatch { carried, missed, .. } = &mut self.sender.gso;
         let mut peers = ReplicaSet::EMPTY;
         for (first, op) in carried.drain(..) {
             if op == first {
@@ -146,7 +154,7 @@ impl Endpoint {
         }
     }
 
-    /// Stages one datagram, or those of a train, for these targets, and counts them as sent.
+    /// Stages one datagram, or those of a GSO batch, for these targets, and counts them as sent.
     pub(super) fn stage_packet(&mut self, datagrams: &[Datagram<'_>], targets: ReplicaSet) -> Packet {
         let (longest, mut start, mut last) = (longest(datagrams), None, 0..0);
         for (nth, (header, payload)) in (1..).zip(datagrams) {
@@ -161,6 +169,11 @@ impl Endpoint {
             self.note_sent(&header, targets);
         }
         Packet { all: start.unwrap_or(0)..last.end, each: HEADER_BYTES + longest, last }
+    }
+
+    /// Returns the peers that the broadcast of the round ending at `op` missed (L7). Each is reported once.
+    pub fn take_missed(&mut self, op: OpNumber) -> ReplicaSet {
+        self.sender.gso.missed.remove(&op).unwrap_or_else(|| self.path.take_missed(op))
     }
 }
 
@@ -181,8 +194,8 @@ mod tests {
         for op in (1..=3).map(OpNumber) {
             alone.elec_broadcast(&Round::majority(1, ReplicaId(0), op..=op, OpNumber(0)), b"op").unwrap();
         }
-        assert_eq!(alone.train.cars.len(), 3);
+        assert_eq!(alone.sender.gso.segments.len(), 3);
         alone.flush().unwrap();
-        assert!(alone.train.cars.is_empty() && alone.train.carried.is_empty());
+        assert!(alone.sender.gso.segments.is_empty() && alone.sender.gso.carried.is_empty());
     }
 }

@@ -58,8 +58,8 @@ impl Endpoint {
     /// Returns the members that this host refuses to send to, each with its error: `PermissionDenied` means a
     /// firewall rule. Detection takes about half a second.
     pub fn refused(&self) -> impl Iterator<Item = (ReplicaId, io::Error)> + '_ {
-        let errors = &self.refusals.errors;
-        self.refusals.members.iter().map(|id| (id, io::Error::from_raw_os_error(errors[id.index()])))
+        let errors = &self.sender.refusals.errors;
+        self.sender.refusals.members.iter().map(|id| (id, io::Error::from_raw_os_error(errors[id.index()])))
     }
 }
 

@@ -1,28 +1,27 @@
-//! Whether carriers get to the program that makes copies of them.
+//! Detects broadcast templates that do not reach the broadcast program.
 //!
-//! A packet filter that refuses multicast, another program in front that ends the line, somebody who removes
-//! the qdisc: then no copy leaves, and nothing else would tell. The program runs inside the call that sends,
-//! so right after it the program's count must have kept up.
+//! A multicast filter, an earlier TC program or a removed qdisc loses them silently. The program runs inside the
+//! send call, so its counter must match ours right after each flush.
 
-/// Flushes in a row that lost a carrier before single copies take over: a full socket buffer loses one too.
+/// Flushes in a row that lost a template before single copies take over: a full socket buffer loses one too.
 const LOSSES_MAX: u32 = 3;
-/// Broadcasts that leave as single copies before a carrier is tried again.
+/// Broadcasts that leave as single copies before a template is tried again.
 const PAUSE: u32 = 1024;
 
-/// Carriers sent and met.
+/// Templates sent and met.
 #[derive(Debug, Default)]
-pub(super) struct Carriers {
+pub(super) struct Templates {
     /// Queued since the endpoint was opened, less those known to be lost.
     sent: u64,
     met: u64,
     losses: u32,
     pause: u32,
-    /// Single copies have taken over, and no carrier has got through since.
+    /// Single copies have taken over, and no template has got through since.
     are_lost: bool,
 }
 
-impl Carriers {
-    /// Whether the next broadcast may use a carrier; if so it is counted as sent.
+impl Templates {
+    /// Whether the next broadcast may use a template; if so it is counted as sent.
     pub fn may_send(&mut self) -> bool {
         if self.pause > 0 {
             self.pause -= 1;
@@ -76,7 +75,7 @@ mod tests {
 
     #[test]
     fn single_copies_take_over_when_carriers_keep_getting_lost() {
-        let mut c = Carriers::default();
+        let mut c = Templates::default();
         for met in 1..=5 {
             assert!(c.may_send());
             assert_eq!(c.settle(met), 0);
@@ -101,7 +100,7 @@ mod tests {
 
     #[test]
     fn a_loss_now_and_then_changes_nothing() {
-        let mut c = Carriers::default();
+        let mut c = Templates::default();
         let mut met = 0;
         for round in 0..20 {
             assert!(c.may_send());

@@ -1,11 +1,11 @@
-//! U9: who has been heard saying what, so that a sign of life is something new.
+//! U9: who has been heard saying what, so that a heartbeat is something new.
 //!
 //! Packets come twice, late, or again from somebody who kept them, and with keys an old one has a right tag for
 //! ever. For agreement that makes no difference; but a dead leader would live for as long as somebody sends its old
 //! packets, and a leader that nobody answers would believe that it is heard.
 //!
 //! A member counts its Commits and its messages together, for as long as it lives. So whatever counts less than a
-//! message that was heard of this life left before it: what was captured earlier is known for old also by a process
+//! message that was heard of this incarnation left before it: what was captured earlier is known for old also by a process
 //! that has only just started, or only just opened its gate, and was not there to hear it.
 
 use std::cmp::Ordering;
@@ -18,15 +18,15 @@ use crate::types::{OpNumber, ReplicaId};
 /// What was heard: of the view's leader, in packets that reached user space and in those that the kernel took, and
 /// of every member's messages.
 #[derive(Debug, Default)]
-pub(super) struct Hearing {
+pub(super) struct ReplayGuard {
     leader: Heard,
-    /// Highest count of each member's messages in its present life.
+    /// Highest count of each member's messages in its present incarnation.
     messages: [u64; MEMBERS_MAX],
-    /// Of each member, the latest life that was heard and is not the present one.
+    /// Of each member, the latest incarnation that was heard and is not the present one.
     strangers: [Stranger; MEMBERS_MAX],
 }
 
-/// A life of a member that does not count, or not yet.
+/// An incarnation of a member that does not count, or not yet.
 #[derive(Copy, Clone, Debug, Default)]
 struct Stranger {
     incarnation: u32,
@@ -34,7 +34,7 @@ struct Stranger {
     count: u64,
 }
 
-impl Hearing {
+impl ReplayGuard {
     pub fn leader(&self) -> Heard {
         self.leader
     }
@@ -55,7 +55,7 @@ impl Hearing {
         self.leader.count = self.leader.count.max(kernel.count);
     }
 
-    /// A member lives another life now, which counts anew; what was heard of it before it was known stays heard.
+    /// A member has a new incarnation now, which counts anew; what was heard of it before it was known stays heard.
     pub fn introduce(&mut self, member: ReplicaId, incarnation: u32, leads: bool) {
         let Stranger { incarnation: heard, count } = self.strangers[member.index()];
         let count = if heard == incarnation { count } else { 0 };
@@ -65,8 +65,8 @@ impl Hearing {
         }
     }
 
-    /// Notes a message of a life that is not the member's present one; whether it is newer than all before it. Of the
-    /// latest life alone, so that nobody makes us forget it with what an earlier one said. The life may be met in the
+    /// Notes a message of an incarnation that is not the member's present one; whether it is newer than all before it. Of the
+    /// latest incarnation alone, so that nobody makes us forget it with what an earlier one said. The incarnation may be met in the
     /// same burst of datagrams, before anybody could tell us.
     pub fn is_new_of_stranger(&mut self, member: ReplicaId, incarnation: u32, count: u64) -> bool {
         let known = &mut self.strangers[member.index()];
@@ -123,9 +123,9 @@ mod tests {
 
     #[test]
     fn the_same_again_is_no_sign_of_life() {
-        let mut hearing = Hearing::default();
-        hearing.open(false, ReplicaId(0), OpNumber(5));
-        let mut heard = |header: &Header| hearing.is_new_of_leader(header);
+        let mut replay = ReplayGuard::default();
+        replay.open(false, ReplicaId(0), OpNumber(5));
+        let mut heard = |header: &Header| replay.is_new_of_leader(header);
         assert!(!heard(&prepare(5)), "held when the view began");
         assert!(heard(&prepare(7)), "ahead of a gap");
         assert!(!heard(&prepare(7)) && !heard(&prepare(6)), "again, and what closes the gap");
@@ -137,57 +137,57 @@ mod tests {
     /// Otherwise freezing on a suspicion and opening again would make all that was kept new.
     #[test]
     fn another_opening_of_the_same_view_makes_nothing_new() {
-        let mut hearing = Hearing::default();
-        hearing.open(false, ReplicaId(0), OpNumber(5));
-        hearing.keep(Heard { op: OpNumber(8), count: 3 });
-        hearing.open(true, ReplicaId(0), OpNumber(6));
-        assert!(!hearing.is_new_of_leader(&prepare(8)) && !hearing.is_new_of_leader(&commit(3)));
-        assert!(hearing.is_new_of_leader(&prepare(9)) && hearing.is_new_of_leader(&commit(4)));
-        hearing.open(false, ReplicaId(0), OpNumber(6));
-        assert!(hearing.is_new_of_leader(&prepare(8)) && hearing.is_new_of_leader(&commit(1)));
+        let mut replay = ReplayGuard::default();
+        replay.open(false, ReplicaId(0), OpNumber(5));
+        replay.keep(Heard { op: OpNumber(8), count: 3 });
+        replay.open(true, ReplicaId(0), OpNumber(6));
+        assert!(!replay.is_new_of_leader(&prepare(8)) && !replay.is_new_of_leader(&commit(3)));
+        assert!(replay.is_new_of_leader(&prepare(9)) && replay.is_new_of_leader(&commit(4)));
+        replay.open(false, ReplicaId(0), OpNumber(6));
+        assert!(replay.is_new_of_leader(&prepare(8)) && replay.is_new_of_leader(&commit(1)));
     }
 
     #[test]
     fn a_member_in_another_life_counts_anew() {
-        let mut hearing = Hearing::default();
-        assert!(hearing.is_new_message(ReplicaId(2), 9) && !hearing.is_new_message(ReplicaId(2), 9));
-        assert!(hearing.is_new_message(ReplicaId(1), 1), "each for itself");
-        assert!(hearing.is_new_of_leader(&commit(5)));
-        hearing.introduce(ReplicaId(2), 7, false);
-        assert!(hearing.is_new_message(ReplicaId(2), 1) && !hearing.is_new_message(ReplicaId(1), 1));
-        assert!(!hearing.is_new_of_leader(&commit(5)), "another one's life");
-        hearing.introduce(ReplicaId(0), 7, true);
-        assert!(hearing.is_new_of_leader(&commit(1)));
+        let mut replay = ReplayGuard::default();
+        assert!(replay.is_new_message(ReplicaId(2), 9) && !replay.is_new_message(ReplicaId(2), 9));
+        assert!(replay.is_new_message(ReplicaId(1), 1), "each for itself");
+        assert!(replay.is_new_of_leader(&commit(5)));
+        replay.introduce(ReplicaId(2), 7, false);
+        assert!(replay.is_new_message(ReplicaId(2), 1) && !replay.is_new_message(ReplicaId(1), 1));
+        assert!(!replay.is_new_of_leader(&commit(5)), "another one's life");
+        replay.introduce(ReplicaId(0), 7, true);
+        assert!(replay.is_new_of_leader(&commit(1)));
     }
 
     /// Somebody kept the leader's Commits; a replica that restarts, or opens for another view, was not there.
     #[test]
     fn a_commit_that_left_before_a_message_is_old() {
-        let mut hearing = Hearing::default();
-        hearing.introduce(ReplicaId(0), 7, false);
-        assert!(hearing.is_new_message(ReplicaId(0), 20) && hearing.is_new_message(ReplicaId(1), 90));
-        hearing.open(false, ReplicaId(0), OpNumber(5));
-        assert!(!hearing.is_new_of_leader(&commit(1)) && !hearing.is_new_of_leader(&commit(19)));
-        assert!(hearing.is_new_of_leader(&commit(21)));
-        assert!(hearing.is_new_message(ReplicaId(0), 40));
-        hearing.open(true, ReplicaId(0), OpNumber(5));
-        assert!(!hearing.is_new_of_leader(&commit(39)), "nor in another opening of the same view");
+        let mut replay = ReplayGuard::default();
+        replay.introduce(ReplicaId(0), 7, false);
+        assert!(replay.is_new_message(ReplicaId(0), 20) && replay.is_new_message(ReplicaId(1), 90));
+        replay.open(false, ReplicaId(0), OpNumber(5));
+        assert!(!replay.is_new_of_leader(&commit(1)) && !replay.is_new_of_leader(&commit(19)));
+        assert!(replay.is_new_of_leader(&commit(21)));
+        assert!(replay.is_new_message(ReplicaId(0), 40));
+        replay.open(true, ReplicaId(0), OpNumber(5));
+        assert!(!replay.is_new_of_leader(&commit(39)), "nor in another opening of the same view");
     }
 
     /// The message by which a member is introduced comes before it is known, and those before it are old.
     #[test]
     fn what_was_heard_of_a_life_before_it_was_known_stays_heard() {
-        let mut hearing = Hearing::default();
-        assert!(hearing.is_new_of_stranger(ReplicaId(2), 7, 30));
-        assert!(!hearing.is_new_of_stranger(ReplicaId(2), 7, 12));
-        // An earlier life, which somebody plays back to make us forget.
-        assert!(!hearing.is_new_of_stranger(ReplicaId(2), 6, 99));
-        hearing.introduce(ReplicaId(2), 7, true);
-        assert!(!hearing.is_new_message(ReplicaId(2), 30) && hearing.is_new_message(ReplicaId(2), 31));
-        assert!(!hearing.is_new_of_leader(&commit(30)) && hearing.is_new_of_leader(&commit(31)));
-        // Another life counts for itself.
-        assert!(hearing.is_new_of_stranger(ReplicaId(2), 8, 3));
-        hearing.introduce(ReplicaId(2), 9, false);
-        assert!(hearing.is_new_message(ReplicaId(2), 1));
+        let mut replay = ReplayGuard::default();
+        assert!(replay.is_new_of_stranger(ReplicaId(2), 7, 30));
+        assert!(!replay.is_new_of_stranger(ReplicaId(2), 7, 12));
+        // An earlier incarnation, which somebody plays back to make us forget.
+        assert!(!replay.is_new_of_stranger(ReplicaId(2), 6, 99));
+        replay.introduce(ReplicaId(2), 7, true);
+        assert!(!replay.is_new_message(ReplicaId(2), 30) && replay.is_new_message(ReplicaId(2), 31));
+        assert!(!replay.is_new_of_leader(&commit(30)) && replay.is_new_of_leader(&commit(31)));
+        // Another incarnation counts for itself.
+        assert!(replay.is_new_of_stranger(ReplicaId(2), 8, 3));
+        replay.introduce(ReplicaId(2), 9, false);
+        assert!(replay.is_new_message(ReplicaId(2), 1));
     }
 }

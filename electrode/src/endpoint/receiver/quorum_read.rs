@@ -1,10 +1,10 @@
-//! Where the members' logs end (L16): by that a follower knows how far it has to apply before it answers a read.
+//! Quorum reads (L16): the members' log tails tell a follower how far it must apply before it serves a read.
 
 use std::net::SocketAddr;
 
-use super::{Endpoint, Event, role_name};
+use super::{Endpoint, Event};
 use crate::abi::{Header, Kind, Verdict};
-use crate::error::{Error, Result};
+use crate::error::Result;
 use crate::types::{OpNumber, ReplicaId, ReplicaSet};
 use crate::words::GateState;
 use crate::{rules, wire};
@@ -24,17 +24,15 @@ impl Endpoint {
     /// [`Error::Role`] if the endpoint is not following.
     #[doc(alias = "quorum_read")]
     pub fn ask_tails(&mut self, number: u64, targets: ReplicaSet) -> Result<OpNumber> {
-        if self.state != GateState::Follow {
-            return Err(Error::Role { what: "asking for tails", needs: "follow", is: role_name(self.state) });
-        }
-        let targets = targets.intersection(self.paths.peers(&self.config));
-        self.queue_each(&[(self.origin.ask_tail(self.view, number, targets), &[])], targets);
+        self.gate.require(GateState::Follow, "asking for tails")?;
+        let targets = targets.intersection(self.monitor.peers(&self.config));
+        self.queue_each(&[(self.sender.origin().ask_tail(self.gate.view(), number, targets), &[])], targets);
         Ok(self.tail())
     }
 
     /// Last op that is held, here or in the kernel.
     fn tail(&self) -> OpNumber {
-        self.follower.held.max(match self.state {
+        self.receiver.follower.held.max(match self.gate.state() {
             GateState::Lead => self.leader.sent(),
             _ if self.path.appends() => self.path.tail(),
             _ => OpNumber(0),
@@ -50,17 +48,22 @@ impl Endpoint {
         f: &mut dyn FnMut(Event<'_>),
     ) -> std::result::Result<(), Verdict> {
         // A leader's tail is known to its process alone.
-        if (kind, self.state) != (Kind::AskTail, GateState::Lead) {
-            rules::admit_gate(kind, self.state)?;
+        if (kind, self.gate.state()) != (Kind::AskTail, GateState::Lead) {
+            rules::admit_gate(kind, self.gate.state())?;
         }
-        let (me, life) = (self.config.me, self.config.incarnation);
-        let expected = |peer: ReplicaId| self.incarnations[peer.index()];
+        let (me, incarnation) = (self.config.me, self.config.incarnation);
+        let expected = |peer: ReplicaId| self.receiver.incarnations[peer.index()];
         let sender = rules::admit_peer(me, &self.config.members, expected, header, from)?;
         if kind == Kind::AskTail {
-            let tail = wire::tail(header, me, life, self.tail());
+            let tail = wire::tail(header, me, incarnation, self.tail());
             self.queue_each(&[(tail, &[])], ReplicaSet::EMPTY.with(sender));
-        } else if header.first.get() == u64::from(life) && header.targets.get() == 1 << me.0 {
-            f(Event::Tail { view: self.view, sender, number: header.round_tag.get(), last: header.last() });
+        } else if header.first.get() == u64::from(incarnation) && header.targets.get() == 1 << me.0 {
+            f(Event::Tail {
+                view: self.gate.view(),
+                sender,
+                number: header.round_tag.get(),
+                last: header.last(),
+            });
         } else {
             return Err(Verdict::DropTarget);
         }

@@ -1,4 +1,4 @@
-//! Answers that a leader's kernel gives by itself (L14): which ones it has, and when they are no longer right.
+//! The user-space index of the kernel read cache (L14): its entries, their cache keys and their expiry.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -7,8 +7,8 @@ use super::Endpoint;
 use crate::answers::{Answer, Caller, Question, places};
 use crate::backend::Answering;
 
-/// Lists of answers by what they rest on.
-const GROUNDS: usize = 4096;
+/// Buckets of the index by cache key.
+const BUCKETS: usize = 4096;
 
 /// The cache key and expiry time of a cached response.
 #[doc(alias = "CacheKey")]
@@ -26,21 +26,21 @@ pub type Again<'a> = dyn FnMut(&[u8], &mut Vec<u8>) -> Option<Rests> + 'a;
 
 /// What is in the kernel's table.
 #[derive(Debug, Default)]
-pub(super) struct Table {
+pub(super) struct ReadCache {
     /// By place; there are none until something is kept.
-    kept: Vec<Option<Kept>>,
+    kept: Vec<Option<Entry>>,
     /// How many are kept.
     len: usize,
-    /// Places, by what they rest on.
-    by_ground: Vec<Vec<u32>>,
+    /// Slots by cache key.
+    by_key: Vec<Vec<u32>>,
     /// When answers end, and their places.
     ends: BTreeSet<(u64, u32)>,
     until: u64,
 }
 
-/// An answer, and what it rests on.
+/// A cached query and its cache key.
 #[derive(Debug)]
-struct Kept {
+struct Entry {
     /// The message that asked.
     asked: Vec<u8>,
     rests: Rests,
@@ -57,13 +57,13 @@ struct Kept {
 /// bypass a firewall.
 ///
 /// A query is a message that starts with `struct elec_ask` of `bpf/src/abi/wire.h`, and a response starts
-/// with `struct elec_told`. A [read batch](crate::answers::Row) is served only if every query hits; otherwise
+/// with `struct elec_told`. A read batch is served only if every query hits; otherwise
 /// the whole batch goes to the process.
 ///
 /// On a follower, the response cached for one write serves all writes: it redirects the client to the leader.
 #[doc(alias = "ReadCache")]
 pub struct Answers<'a> {
-    table: &'a mut Table,
+    table: &'a mut ReadCache,
     memory: &'a mut dyn Answering,
 }
 
@@ -73,7 +73,7 @@ impl Endpoint {
     #[doc(alias = "read_cache")]
     pub fn answers(&mut self) -> Option<Answers<'_>> {
         let memory = self.path.answering()?;
-        Some(Answers { table: &mut self.answers, memory })
+        Some(Answers { table: &mut self.read_cache, memory })
     }
 }
 
@@ -131,7 +131,7 @@ impl Answers<'_> {
         if let Some(place) = easy.or_else(|| both.into_iter().find(|place| !self.memory.take_used(*place))) {
             self.table.forget(place);
             self.memory.write(place, &answer);
-            self.table.insert(place, Kept { asked: asked.to_vec(), rests });
+            self.table.insert(place, Entry { asked: asked.to_vec(), rests });
         }
         easy.is_none()
     }
@@ -140,7 +140,7 @@ impl Answers<'_> {
     /// through `again`, and the others are removed.
     #[doc(alias = "invalidate")]
     pub fn changed(&mut self, number: u64, again: &mut Again<'_>) {
-        let Some(places) = self.table.by_ground.get_mut(number as usize % GROUNDS) else { return };
+        let Some(places) = self.table.by_key.get_mut(number as usize % BUCKETS) else { return };
         for place in std::mem::take(places) {
             let Some(kept) = self.table.take(place) else { continue };
             if kept.rests.on != number {
@@ -154,7 +154,7 @@ impl Answers<'_> {
             match (rests, answer) {
                 (Some(rests), Some(answer)) => {
                     self.memory.write(place, &answer);
-                    self.table.insert(place, Kept { asked, rests });
+                    self.table.insert(place, Entry { asked, rests });
                 }
                 _ => self.memory.clear(place),
             }
@@ -184,29 +184,30 @@ impl Answers<'_> {
                 self.memory.clear(place);
             }
         }
-        self.table.by_ground.iter_mut().for_each(Vec::clear);
+        self.table.by_key.iter_mut().for_each(Vec::clear);
     }
 }
 
-impl Table {
+impl ReadCache {
     fn make_room(&mut self, places: u32) {
         if self.kept.is_empty() {
             self.kept.resize_with(places as usize, || None);
-            self.by_ground.resize(GROUNDS, Vec::new());
+            self.by_key.resize(BUCKETS, Vec::new());
         }
     }
 
-    fn insert(&mut self, place: u32, kept: Kept) {
-        self.by_ground[kept.rests.on as usize % GROUNDS].push(place);
+    fn insert(&mut self, place: u32, kept: Entry) {
+        self.by_key[kept.rests.on as usize % BUCKETS].push(place);
         if let Some(until) = kept.rests.until {
             self.ends.insert((until, place));
         }
         self.len += 1;
-        self.kept[place as usize] = Some(kept);
+        let replaced = self.kept[place as usize].replace(kept);
+        assert!(replaced.is_none(), "L14: a cache slot is indexed twice");
     }
 
     /// What is in a place, which stays in the list of what it rests on.
-    fn take(&mut self, place: u32) -> Option<Kept> {
+    fn take(&mut self, place: u32) -> Option<Entry> {
         let kept = self.kept.get_mut(place as usize)?.take()?;
         self.len -= 1;
         if let Some(until) = kept.rests.until {
@@ -217,7 +218,7 @@ impl Table {
 
     fn forget(&mut self, place: u32) {
         if let Some(kept) = self.take(place) {
-            self.by_ground[kept.rests.on as usize % GROUNDS].retain(|of| *of != place);
+            self.by_key[kept.rests.on as usize % BUCKETS].retain(|of| *of != place);
         }
     }
 }

@@ -5,9 +5,9 @@
 
 use super::Endpoint;
 use super::drops::DropMonitor;
-use super::open::{may_take_joined, multicast_options};
 use crate::abi::Verdict;
 use crate::backend::Reattached;
+use crate::endpoint::open::{may_take_joined, multicast_options};
 use crate::net::{Interface, joins_received};
 use crate::words::GateState;
 
@@ -60,10 +60,10 @@ impl Endpoint {
         let alone = "broadcasts fall back to unicast: every other member is reached through a different interface \
              or through IPsec";
         let egress = || {
-            let is_alone = self.bypass.alone >= LOOKS;
-            self.carriers.are_lost().then_some(lost).or_else(|| is_alone.then_some(alone))
+            let is_alone = self.monitor.bypass.alone >= LOOKS;
+            self.sender.loses_templates().then_some(lost).or_else(|| is_alone.then_some(alone))
         };
-        self.bypass.reason.as_deref().or_else(egress).or(self.bypass.drops.report())
+        self.monitor.bypass.reason.as_deref().or_else(egress).or(self.monitor.bypass.drops.report())
     }
 
     /// Returns whether frames from other VLANs could be accepted as members' frames. This is the case if XDP
@@ -73,7 +73,7 @@ impl Endpoint {
     }
 
     /// Compares what the program judged with what arrived, where it counts anything.
-    pub(super) fn look_for_bypass(&mut self) {
+    pub(super) fn check_bypass(&mut self) {
         let Some(verdicts) = self.path.verdicts().ok().filter(|verdicts| !verdicts.is_empty()) else {
             return;
         };
@@ -83,10 +83,10 @@ impl Endpoint {
         let judged = count(&is_of_use);
         let unfit = UNFIT.map(|unfit| count(&|verdict| verdict == unfit));
         let heard = self.stats.heard.total() - self.stats.heard.outside;
-        let copies = self.state == GateState::Lead && self.path.carriers_met().is_some();
+        let copies = self.gate.state() == GateState::Lead && self.path.carriers_met().is_some();
         let is_alone =
-            copies && !self.paths.peers(&self.config).is_empty() && self.reached_by_carrier().is_empty();
-        let bypass = &mut self.bypass;
+            copies && !self.monitor.peers(&self.config).is_empty() && self.reached_by_carrier().is_empty();
+        let bypass = &mut self.monitor.bypass;
         bypass.drops.sample(judged, |dropped| count(&|verdict| verdict == dropped));
         if judged > bypass.judged {
             (bypass.missed, bypass.reason, bypass.unfit) = (0, None, unfit);
@@ -96,13 +96,13 @@ impl Endpoint {
         (bypass.judged, bypass.heard) = (judged, heard);
         bypass.alone = if is_alone { bypass.alone.saturating_add(1) } else { 0 };
         let is_bypassed = bypass.missed >= ENOUGH;
-        let matters = is_bypassed || self.carriers.are_lost() || is_alone;
+        let matters = is_bypassed || self.sender.loses_templates() || is_alone;
         if matters && let Some(reason) = self.attach_again() {
-            self.bypass.reason = Some(reason);
+            self.monitor.bypass.reason = Some(reason);
             return;
         }
-        if is_bypassed && self.bypass.reason.is_none() {
-            let comes_as = |at: usize| unfit[at] > self.bypass.unfit[at];
+        if is_bypassed && self.monitor.bypass.reason.is_none() {
+            let comes_as = |at: usize| unfit[at] > self.monitor.bypass.unfit[at];
             let reason = if comes_as(0) {
                 "frames from members are not addressed to the MAC address of this replica's interface, so \
                  the ingress program passes them to the network stack"
@@ -115,7 +115,7 @@ impl Endpoint {
                  they arrive on another interface (see `ip route get`; the parent of a macvlan answers \
                  ARP unless arp_ignore is 1), or IPsec encrypts them"
             };
-            self.bypass.reason = Some(reason.into());
+            self.monitor.bypass.reason = Some(reason.into());
         }
     }
 
@@ -129,9 +129,9 @@ impl Endpoint {
     /// Has the socket fit the place where the programs are now. Returns why they are there.
     fn settle(&mut self, again: Reattached) -> String {
         if let Some(interface) = &again.to {
-            // Without it carriers would still leave by the interface before; then they are lost, which is noticed.
+            // Without it templates would still leave by the interface before; then they are lost, which is noticed.
             let _ = multicast_options(&self.socket, self.config.addr().ip(), interface);
-            self.carriers.try_again();
+            self.sender.retry_templates();
             if !may_take_joined(self.choice.hook, joins_received(&interface.name)) {
                 self.socket.take_single();
             }

@@ -1,34 +1,98 @@
-//! What an endpoint sends: rounds, resends, commit numbers, the application's messages, acks.
+//! The sender: queues Prepares, Commits, application messages and acks, and flushes them in one batch.
+
+mod gso;
+mod refusals;
+mod templates;
+mod tx_thread;
 
 use std::mem::offset_of;
 use std::net::SocketAddr;
+use std::num::NonZeroU64;
 use std::ops::Range;
 
 use zerocopy::IntoBytes;
 
-use super::train::{Datagram, longest};
-use super::{Endpoint, Round, role_name};
+use self::gso::{Datagram, GsoBatch, longest};
+use self::refusals::Refusals;
+use self::templates::Templates;
+use super::fragments::MARKER;
+use super::{Endpoint, Round};
 use crate::abi::{FLAG_ACK_LATER, Header};
 use crate::backend::RoundSlot;
+use crate::config::EndpointConfig;
 use crate::error::{Error, Result};
+use crate::net::has_fq;
+use crate::net::socket::BatchSocket;
 use crate::rules::same_address;
+use crate::stats::Stats;
 use crate::types::{OpNumber, ReplicaId, ReplicaSet};
-use crate::wire::Batch;
+use crate::wire::{Batch, Origin};
 use crate::words::GateState;
 
-/// A burst of so many Prepares takes no more, nor a train: how much a lost ack delays.
+/// A burst of so many Prepares takes no more, nor a GSO batch: how much a lost ack delays.
 const BURST_MAX: usize = 16;
 
-/// One broadcast in the socket's arena: what the carrier takes, and what leaves by itself. Either may be empty.
+/// One broadcast in the socket's arena: what the template takes, and what leaves by itself. Either may be empty.
 type Staged = [Range<usize>; 2];
 
 /// The Prepares that are queued to leave together.
-pub(super) struct Burst {
+struct Burst {
     /// The last of them, and who gets it.
     staged: Staged,
     last: OpNumber,
     targets: ReplicaSet,
     count: usize,
+}
+
+pub(super) struct Sender {
+    origin: Origin,
+    templates: Templates,
+    refusals: Refusals,
+    burst: Option<Burst>,
+    gso: GsoBatch,
+    /// U9: the number of Commits and messages sent in this incarnation.
+    sequence: u64,
+    /// Messages to members are not coalesced, because each gets a departure time (`bpf/src/pace.h`).
+    is_paced: bool,
+}
+
+impl Sender {
+    pub fn new(config: &EndpointConfig) -> Self {
+        let EndpointConfig { group, me, incarnation, .. } = *config;
+        Self {
+            origin: Origin { group, config_hash: config.wire_hash(), sender: Some(me), incarnation },
+            templates: Templates::default(),
+            refusals: Refusals::default(),
+            burst: None,
+            gso: GsoBatch::default(),
+            sequence: 0,
+            is_paced: false,
+        }
+    }
+
+    pub fn origin(&self) -> &Origin {
+        &self.origin
+    }
+
+    /// Whether broadcasts have fallen back to unicast.
+    pub fn loses_templates(&self) -> bool {
+        self.templates.are_lost()
+    }
+
+    pub fn retry_templates(&mut self) {
+        self.templates.try_again();
+    }
+
+    /// Sends the next broadcast by unicast, to detect changed output filters.
+    pub fn probe_filters(&mut self) {
+        self.refusals.ask_anew();
+    }
+}
+
+pub(super) fn queue_ack(socket: &mut BatchSocket, stats: &mut Stats, ack: &Header, to: SocketAddr) {
+    let staged = socket.stage(&[ack.as_bytes()]);
+    socket.queue(&staged, to);
+    stats.sent.acks += 1;
 }
 
 impl Endpoint {
@@ -51,8 +115,8 @@ impl Endpoint {
         }
         // L1: the slot is there before the packet can leave.
         self.path.begin_round(&RoundSlot {
-            epoch: self.epoch,
-            view: self.view,
+            epoch: self.gate.epoch(),
+            view: self.gate.view(),
             op: round.last,
             tag: round.tag,
             voters: round.voters,
@@ -60,14 +124,14 @@ impl Endpoint {
         });
         self.leader.begin(*round);
         let header = self.prepare_header(round, payload.len());
-        if !self.board_train(round, header, payload) {
+        if !self.add_to_gso_batch(round, header, payload) {
             self.queue_prepares(round, &[(header, payload)]);
         }
         Ok(())
     }
 
-    /// One packet for each target of `round`, which has the ops of all these Prepares. Whether a carrier takes any.
-    pub(super) fn queue_prepares(&mut self, round: &Round, prepares: &[Datagram<'_>]) -> bool {
+    /// One packet for each target of `round`, which has the ops of all these Prepares. Whether a template takes any.
+    fn queue_prepares(&mut self, round: &Round, prepares: &[Datagram<'_>]) -> bool {
         let staged = self.queue_to(prepares, round.targets);
         let is_carried = !staged[0].is_empty();
         self.join_burst(round, prepares.len(), staged);
@@ -75,9 +139,9 @@ impl Endpoint {
     }
 
     /// What leaves together needs one ack: each Prepare of a burst but the last is acknowledged with it. Who
-    /// got the earlier one must get the later one too. A train is `count` of them, of which the last is `staged`.
+    /// got the earlier one must get the later one too. A GSO batch is `count` of them, of which the last is `staged`.
     fn join_burst(&mut self, round: &Round, mut count: usize, staged: Staged) {
-        if let Some(before) = self.burst.take()
+        if let Some(before) = self.sender.burst.take()
             && !round.independent
             && before.count < BURST_MAX
             && before.last.next() == round.first
@@ -88,7 +152,7 @@ impl Endpoint {
             }
             count += before.count;
         }
-        self.burst = Some(Burst { staged, last: round.last, targets: round.targets, count });
+        self.sender.burst = Some(Burst { staged, last: round.last, targets: round.targets, count });
     }
 
     /// Queues a retransmission of a Prepare, which must have the same ops and payload (L6).
@@ -105,20 +169,16 @@ impl Endpoint {
     pub fn resend(&mut self, round: &Round, targets: ReplicaSet, payload: &[u8]) -> Result<()> {
         self.check_round(round, payload)?;
         let header = self.prepare_header(round, payload.len());
-        let targets = targets.intersection(self.paths.peers(&self.config));
-        self.queue_train();
+        let targets = targets.intersection(self.monitor.peers(&self.config));
+        self.queue_gso_batch();
         let staged = self.queue_each(&[(header, payload)], targets);
         self.join_burst(&Round { targets, ..*round }, 1, [0..0, staged]);
         Ok(())
     }
 
     fn check_round(&self, round: &Round, payload: &[u8]) -> Result<()> {
-        if self.state != GateState::Lead {
-            return Err(Error::Role { what: "a Prepare", needs: "lead", is: role_name(self.state) });
-        }
-        if payload.len() > self.payload_bytes_max {
-            return Err(Error::TooLarge { bytes: payload.len(), max: self.payload_bytes_max });
-        }
+        self.gate.require(GateState::Lead, "a Prepare")?;
+        self.check_size(payload)?;
         if round.first.0 == 0 || round.last < round.first || round.last.0 >> crate::abi::OP_BITS != 0 {
             return Err(Error::Round {
                 first: round.first.0,
@@ -131,13 +191,13 @@ impl Endpoint {
 
     fn prepare_header(&self, round: &Round, payload_bytes: usize) -> Header {
         let batch = Batch {
-            view: self.view,
+            view: self.gate.view(),
             first: round.first,
             last: round.last,
             round_tag: round.tag,
-            leader_epoch: self.epoch,
+            leader_epoch: self.gate.epoch(),
         };
-        self.origin.prepare(&batch, round.commit, round.targets, payload_bytes as u16)
+        self.sender.origin.prepare(&batch, round.commit, round.targets, payload_bytes as u16)
     }
 
     /// Queues a Commit, with which an idle leader announces its commit number to `targets` (F10).
@@ -147,19 +207,17 @@ impl Endpoint {
     /// [`Error::Role`] if the endpoint is not leading.
     #[doc(alias = "heartbeat")]
     pub fn send_commit(&mut self, commit: OpNumber, targets: ReplicaSet) -> Result<()> {
-        if self.state != GateState::Lead {
-            return Err(Error::Role { what: "a Commit", needs: "lead", is: role_name(self.state) });
-        }
-        let header = self.origin.commit(self.view, self.epoch, commit, targets);
+        self.gate.require(GateState::Lead, "a Commit")?;
+        let header = self.sender.origin.commit(self.gate.view(), self.gate.epoch(), commit, targets);
         let header = self.counted(header);
         self.queue_to(&[(header, &[])], targets);
         Ok(())
     }
 
     /// U9: Commits and messages are counted, so that whoever gets an old one again can tell.
-    pub(super) fn counted(&mut self, header: Header) -> Header {
-        self.sent += 1;
-        Header { round_tag: self.sent.into(), ..header }
+    fn counted(&mut self, header: Header) -> Header {
+        self.sender.sequence += 1;
+        Header { round_tag: self.sender.sequence.into(), ..header }
     }
 
     /// Queues an application message for any address.
@@ -168,25 +226,25 @@ impl Endpoint {
     ///
     /// [`Error::TooLarge`] if the payload is too large.
     pub fn send_message(&mut self, to: SocketAddr, payload: &[u8]) -> Result<()> {
-        self.check_message(payload)?;
-        self.queue_train();
+        self.check_size(payload)?;
+        self.queue_gso_batch();
         let targets = (0..).map(ReplicaId).zip(&self.config.members);
         let targets: ReplicaSet =
             targets.filter(|(_, home)| same_address(**home, to)).map(|(id, _)| id).collect();
-        let header = self.origin.message(self.view, targets, payload.len() as u16);
+        let header = self.sender.origin.message(self.gate.view(), targets, payload.len() as u16);
         let header = self.counted(header);
-        let (narrow, bytes) = self.paths.too_long_for(payload, targets);
+        let (narrow, bytes) = self.monitor.too_long_for(payload, targets);
         if !narrow.is_empty() {
-            self.queue_pieces(&header, payload, bytes, targets);
+            self.queue_fragments(&header, payload, bytes, targets);
             return Ok(());
         }
         match targets.is_empty() {
             true => self.stats.sent.outside += 1,
             false => self.stats.sent.messages += 1,
         }
-        self.refusals.ask(targets);
+        self.sender.refusals.ask(targets);
         let staged = self.socket.stage(&[header.as_bytes(), payload]);
-        match self.is_paced && !targets.is_empty() {
+        match self.sender.is_paced && !targets.is_empty() {
             true => self.socket.queue(&staged, to),
             false => self.socket.queue_joining(&staged, to),
         }
@@ -211,14 +269,14 @@ impl Endpoint {
     ///
     /// [`Error::TooLarge`] if the payload is too large.
     pub fn broadcast_message(&mut self, targets: ReplicaSet, payload: &[u8]) -> Result<()> {
-        self.check_message(payload)?;
-        let header = self.origin.message(self.view, targets, payload.len() as u16);
+        self.check_size(payload)?;
+        let header = self.sender.origin.message(self.gate.view(), targets, payload.len() as u16);
         let header = self.counted(header);
         self.queue_to(&[(header, payload)], targets);
         Ok(())
     }
 
-    fn check_message(&self, payload: &[u8]) -> Result<()> {
+    fn check_size(&self, payload: &[u8]) -> Result<()> {
         if payload.len() > self.payload_bytes_max {
             return Err(Error::TooLarge { bytes: payload.len(), max: self.payload_bytes_max });
         }
@@ -228,38 +286,38 @@ impl Endpoint {
     /// One copy for all who can be reached by one, single ones for the rest: a peer whose neighbour is
     /// unresolved gets a unicast send, which resolves it (L7). The stack also cuts what the way does not hold.
     fn queue_to(&mut self, datagrams: &[Datagram<'_>], targets: ReplicaSet) -> Staged {
-        self.queue_train();
-        let targets = targets.intersection(self.paths.peers(&self.config));
-        let Some((to, reached)) = self.carrier_for(targets, longest(datagrams)) else {
+        self.queue_gso_batch();
+        let targets = targets.intersection(self.monitor.peers(&self.config));
+        let Some((to, reached)) = self.template_for(targets, longest(datagrams)) else {
             return [0..0, self.queue_each(datagrams, targets)];
         };
         let packet = self.stage_packet(datagrams, reached);
         self.socket.queue_cut(&packet.all, packet.each, to);
-        self.carriers.send_along(datagrams.len() - 1);
+        self.sender.templates.send_along(datagrams.len() - 1);
         self.stats.carriers += datagrams.len() as u64;
         self.stats.carried += (datagrams.len() * reached.len()) as u64;
         [packet.last, self.queue_each(datagrams, targets.difference(reached))]
     }
 
-    /// Where a carrier goes, if one is to, and which of `targets` it reaches.
-    fn carrier_for(&mut self, targets: ReplicaSet, bytes: usize) -> Option<(SocketAddr, ReplicaSet)> {
+    /// Where a template goes, if one is to, and which of `targets` it reaches.
+    fn template_for(&mut self, targets: ReplicaSet, bytes: usize) -> Option<(SocketAddr, ReplicaSet)> {
         // One copy needs no clone: the socket does it as well.
-        if bytes > self.payload_bytes_whole() || targets.len() < 2 || self.refusals.take_due() {
+        if bytes > self.payload_bytes_whole() || targets.len() < 2 || self.sender.refusals.take_due() {
             return None;
         }
-        let reached = self.path.reached(targets).difference(self.refusals.members());
+        let reached = self.path.reached(targets).difference(self.sender.refusals.members());
         let to = self.path.carrier()?;
-        (reached.len() > 1 && self.carriers.may_send()).then_some((to, reached))
+        (reached.len() > 1 && self.sender.templates.may_send()).then_some((to, reached))
     }
 
     /// A packet that names those whom it is for, and a send for each of them. They share one, and so its tags:
-    /// what the carrier takes names others, for the program makes a copy for each that it names. Returns its last datagram.
+    /// what the template takes names others, for the program makes a copy for each that it names. Returns its last datagram.
     pub(super) fn queue_each(&mut self, datagrams: &[Datagram<'_>], mut targets: ReplicaSet) -> Range<usize> {
-        // A train has nothing that is too long for anybody.
+        // A GSO batch has nothing that is too long for anybody.
         if let [(header, payload)] = datagrams {
-            let (narrow, bytes) = self.paths.too_long_for(payload, targets);
+            let (narrow, bytes) = self.monitor.too_long_for(payload, targets);
             if !narrow.is_empty() {
-                self.queue_pieces(header, payload, bytes, narrow);
+                self.queue_fragments(header, payload, bytes, narrow);
             }
             targets = targets.difference(narrow);
         }
@@ -270,44 +328,14 @@ impl Endpoint {
         for peer in targets.iter() {
             self.socket.queue_cut(&packet.all, packet.each, self.config.members[peer.index()]);
         }
-        self.refusals.ask(targets);
+        self.sender.refusals.ask(targets);
         packet.last
     }
 
-    pub(super) fn note_sent(&mut self, header: &Header, to: ReplicaSet) {
+    fn note_sent(&mut self, header: &Header, to: ReplicaSet) {
         if let Some(kind) = header.kind() {
             self.stats.sent.note(kind, to.len() as u64);
         }
-    }
-
-    /// Acknowledges ops up to `op` to the leader, with [`Acks::ByCaller`](crate::config::Acks::ByCaller).
-    /// Opening the gate resets the durable op, so call this again afterwards.
-    ///
-    /// # Errors
-    ///
-    /// [`Error::Role`] if the endpoint is not following.
-    pub fn acknowledge(&mut self, op: OpNumber) -> Result<()> {
-        if self.state != GateState::Follow {
-            return Err(Error::Role { what: "an ack", needs: "follow", is: role_name(self.state) });
-        }
-        let op = op.min(self.follower.held);
-        if op.0 == 0 {
-            return Ok(());
-        }
-        self.follower.make_durable(op);
-        self.tell_durable();
-        if !self.last_batch.is_of(self.view) {
-            // Nothing of this view to echo yet. A resend will find the op durable, here or in the kernel (F8).
-            return Ok(());
-        }
-        self.queue_ack(self.origin.prepare_ok(&self.last_batch.batch(op), Some(self.leader_id)));
-        Ok(())
-    }
-
-    fn queue_ack(&mut self, header: Header) {
-        let staged = self.socket.stage(&[header.as_bytes()]);
-        self.socket.queue(&staged, self.config.members[self.leader_id.index()]);
-        self.stats.sent.acks += 1;
     }
 
     /// Sends all queued packets.
@@ -317,31 +345,59 @@ impl Endpoint {
     /// [`Error::Io`] if the socket is broken. A datagram that the kernel refuses is treated as packet loss,
     /// not as an error.
     pub fn flush(&mut self) -> Result<()> {
-        self.queue_train();
-        self.burst = None;
+        self.queue_gso_batch();
+        self.sender.burst = None;
         if self.socket.has_queued() {
-            self.share_with_courier();
+            self.share_with_tx_thread();
             if let Some(keys) = &self.config.keys {
                 // Here, and not where it is staged: a burst changes flags of what already waits.
                 self.socket.each_staged(|datagram| keys.seal(datagram));
             }
             self.socket.flush().map_err(Error::io("sendmmsg"))?;
-            self.refusals.settle(&self.config.members, self.socket.refused());
-            self.note_missed_trains();
+            self.sender.refusals.settle(&self.config.members, self.socket.refused());
+            self.note_missed_batches();
             if let Some(met) = self.path.carriers_met() {
-                self.stats.carriers_lost += self.carriers.settle(met);
+                self.stats.carriers_lost += self.sender.templates.settle(met);
             }
         }
         Ok(())
     }
 
-    /// Sends the acks that the follower's half has gathered (U7).
-    pub(super) fn send_acks(&mut self) {
-        let to = self.config.members[self.leader_id.index()];
-        for header in self.follower.take_acks(self.config.me, self.config.incarnation) {
-            let staged = self.socket.stage(&[header.as_bytes()]);
-            self.socket.queue(&staged, to);
-            self.stats.sent.acks += 1;
+    /// Returns whether [`Endpoint::set_pace`] has an effect: the egress program must be attached to a device
+    /// with the fq qdisc. The library never installs fq. This queries the kernel in the calling thread's
+    /// network namespace.
+    pub fn can_pace(&self) -> bool {
+        self.path.egress_ifindex().is_some_and(|ifindex| has_fq(ifindex).unwrap_or(false))
+    }
+
+    /// Paces messages to members at `bytes_per_s`. `None` disables pacing.
+    ///
+    /// Only packets of at least 512 bytes are delayed, and by at most 50 ms. Prepares and messages to
+    /// non-members overtake them. By default, fq queues 100 packets per address and drops the rest.
+    pub fn set_pace(&mut self, bytes_per_s: Option<NonZeroU64>) {
+        self.sender.is_paced = bytes_per_s.is_some();
+        self.path.set_pace(bytes_per_s.map_or(0, |rate| (1_000_000_000 << 10) / rate));
+    }
+
+    /// Queues a datagram in fragments, with payloads of `bytes` at most.
+    fn queue_fragments(&mut self, header: &Header, payload: &[u8], bytes: usize, targets: ReplicaSet) {
+        let header = Header { targets: targets.mask().into(), ..*header };
+        let mut whole = [header.as_bytes(), payload].concat();
+        if let Some(keys) = &self.config.keys {
+            keys.seal(&mut whole);
         }
+        let mut at = 0;
+        for part in whole.chunks((bytes - 1).max(1)) {
+            let fragment = self.sender.origin.message(self.gate.view(), targets, 1 + part.len() as u16);
+            let fragment =
+                Header { first: at.into(), last: (whole.len() as u64).into(), ..self.counted(fragment) };
+            let staged = self.socket.stage(&[fragment.as_bytes(), &[MARKER], part]);
+            for peer in targets.iter() {
+                self.socket.queue(&staged, self.config.members[peer.index()]);
+            }
+            self.note_sent(&fragment, targets);
+            at += part.len() as u64;
+        }
+        self.sender.refusals.ask(targets);
     }
 }

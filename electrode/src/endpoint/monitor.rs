@@ -1,0 +1,123 @@
+//! The path monitor: tracks which peers are in use, their path MTU, and whether packets bypass the kernel programs.
+
+mod bypass;
+mod drops;
+
+use self::bypass::Bypass;
+use super::Endpoint;
+use crate::config::EndpointConfig;
+use crate::error::{Error, Result};
+use crate::net::PathMtu;
+use crate::types::ReplicaSet;
+
+/// A busy endpoint reads the clock only once in this many polls. An idle one reads it when it wakes.
+const CHECK_POLLS: u32 = 64;
+const CHECK_INTERVAL_NS: u64 = 500_000_000;
+
+#[derive(Default)]
+pub(super) struct PathMonitor {
+    /// `None` in a simulation.
+    mtu: Option<PathMtu>,
+    payload_bytes: usize,
+    /// The members behind a path MTU black hole, and the largest payload that reaches them.
+    black_holes: (ReplicaSet, usize),
+    removed: ReplicaSet,
+    bypass: Bypass,
+    check_at_ns: u64,
+    polls: u32,
+}
+
+impl PathMonitor {
+    pub(super) fn open(config: &EndpointConfig) -> Result<Self> {
+        let mtu =
+            PathMtu::from(config.addr().ip()).map_err(Error::io("opening a socket to query the path MTU"))?;
+        let mut monitor =
+            Self { mtu: Some(mtu), payload_bytes: config.payload_room(1500), ..Self::default() };
+        monitor.refresh_mtu(config);
+        Ok(monitor)
+    }
+
+    /// For a simulated network, which has no MTU.
+    pub(super) fn unlimited(config: &EndpointConfig) -> Self {
+        Self { payload_bytes: config.jumbo_room(usize::MAX), ..Self::default() }
+    }
+
+    /// The peers that have not been removed.
+    pub(super) fn peers(&self, config: &EndpointConfig) -> ReplicaSet {
+        config.peers().difference(self.removed)
+    }
+
+    pub(super) fn refresh_mtu(&mut self, config: &EndpointConfig) {
+        let Some(mtu) = &self.mtu else { return };
+        // A member without a route receives nothing, so it sets no limit.
+        let known =
+            self.peers(config).iter().filter_map(|peer| mtu.to(config.members[peer.index()]).ok()).min();
+        self.payload_bytes = config.jumbo_room(known.unwrap_or(1500));
+    }
+
+    /// The targets that need `payload` in fragments, and the size of a fragment.
+    pub(super) fn too_long_for(&self, payload: &[u8], targets: ReplicaSet) -> (ReplicaSet, usize) {
+        let (black_holes, bytes) = self.black_holes;
+        let black_holes =
+            if payload.len() > bytes { black_holes.intersection(targets) } else { ReplicaSet::EMPTY };
+        (black_holes, bytes)
+    }
+}
+
+impl Endpoint {
+    /// Sets the members that have left the group, replacing the previous set.
+    ///
+    /// Broadcasts, retransmissions and quorum reads skip them from now on, so their addresses are not resolved
+    /// either, and their path MTU no longer counts. [`Endpoint::send_message`] and [`Endpoint::send_to_member`]
+    /// still reach them. Their own requests get a response until you [expect](Endpoint::expect_incarnation)
+    /// incarnation 0 from them.
+    pub fn set_removed(&mut self, removed: ReplicaSet) {
+        if self.monitor.removed != removed {
+            self.queue_gso_batch();
+            self.monitor.removed = removed;
+            self.monitor.refresh_mtu(&self.config);
+        }
+    }
+
+    /// Returns the largest payload that fits the known path MTU to every member. Polling keeps it up to date.
+    ///
+    /// The kernel fragments larger payloads, up to [`Endpoint::payload_bytes_max`], and fragments bypass the
+    /// fast path.
+    #[doc(alias = "path_mtu")]
+    pub fn payload_bytes_whole(&self) -> usize {
+        let known = self.monitor.payload_bytes.min(self.payload_bytes_max);
+        let (black_holes, bytes) = self.monitor.black_holes;
+        if black_holes.difference(self.monitor.removed).is_empty() { known } else { known.min(bytes) }
+    }
+
+    /// Sets the members behind a path MTU black hole, replacing the previous set.
+    ///
+    /// Such a path silently drops payloads longer than `payload_bytes`, so the caller must find it by
+    /// probing. The endpoint splits longer payloads for these members into fragments, which version 0.1.0
+    /// does not understand.
+    #[doc(alias = "set_path_mtu")]
+    pub fn set_narrow(&mut self, members: ReplicaSet, payload_bytes: usize) {
+        self.monitor.black_holes = (members, payload_bytes.max(1));
+    }
+
+    /// Periodically checks for network changes that the kernel does not announce.
+    pub(super) fn check_network(&mut self) {
+        let now = self.now_ns();
+        if now >= self.monitor.check_at_ns {
+            self.monitor.check_at_ns = now + CHECK_INTERVAL_NS;
+            self.monitor.refresh_mtu(&self.config);
+            self.check_bypass();
+            // A simulated network has no filters.
+            if self.wait.is_some() {
+                self.sender.probe_filters();
+            }
+        }
+    }
+
+    pub(super) fn monitor_if_due(&mut self) {
+        self.monitor.polls = self.monitor.polls.wrapping_add(1);
+        if self.monitor.polls.is_multiple_of(CHECK_POLLS) {
+            self.check_network();
+        }
+    }
+}

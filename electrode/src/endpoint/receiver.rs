@@ -1,0 +1,481 @@
+//! The receiver: drains the kernel log, and applies [`crate::rules`] to the packets that no kernel program consumed.
+
+mod follower;
+mod quorum_read;
+mod replay;
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::atomic::AtomicBool;
+
+use self::follower::{Arrival, Follower, LastBatch};
+use self::replay::ReplayGuard;
+use super::fragments::{self, Reassembly};
+use super::sender::queue_ack;
+use super::{Endpoint, Event, Keeping};
+use crate::abi::{Header, Kind, MEMBERS_MAX, OP_BITS, Verdict};
+use crate::auth;
+use crate::backend::{Heard, Logged};
+use crate::config::EndpointConfig;
+use crate::error::{Error, Result};
+use crate::net::socket::{Received, Ring};
+use crate::rules;
+use crate::types::{Epoch, OpNumber, ReplicaId, ReplicaSet};
+use crate::wire;
+use crate::words::GateState;
+
+#[derive(Default)]
+pub(super) struct Receiver {
+    follower: Follower,
+    last_batch: LastBatch,
+    replay: ReplayGuard,
+    fragments: Reassembly,
+    /// The expected incarnation of each member.
+    incarnations: [u32; MEMBERS_MAX],
+    commit_reported: OpNumber,
+    last_leader_ns: u64,
+    is_log_pinned: bool,
+    /// The caller has yet to persist some delivered entries.
+    must_persist: bool,
+    /// U8: this poll has frozen the kernel in order to append in user space.
+    owns_log: bool,
+}
+
+impl Receiver {
+    pub fn new(config: &EndpointConfig) -> Self {
+        let incarnations = [config.peer_incarnation; MEMBERS_MAX];
+        Self { follower: Follower::new(config.acks), incarnations, ..Self::default() }
+    }
+
+    /// Resets the state that belongs to one opening of the gate.
+    pub fn restart(&mut self, same_view: bool, leader: ReplicaId, last_op: OpNumber) {
+        self.replay.open(same_view, leader, last_op);
+        self.follower.restart(last_op);
+        self.commit_reported = OpNumber(0);
+    }
+
+    pub fn follower(&self) -> &Follower {
+        &self.follower
+    }
+
+    pub fn leader_progress(&self) -> Heard {
+        self.replay.leader()
+    }
+
+    pub fn is_persisted(&self) -> bool {
+        !self.must_persist
+    }
+}
+
+impl Endpoint {
+    /// Delivers the kernel log and about `budget` datagrams, and queues their acks.
+    pub(super) fn receive(&mut self, budget: usize, f: &mut dyn FnMut(Event<'_>)) -> Result<()> {
+        self.receiver.owns_log = false;
+        self.drain(f);
+        let mut taken = 0;
+        while taken < budget {
+            let received = self.receive_batch(f)?;
+            taken += received.datagrams;
+            // U8: while the kernel is frozen, Prepares arrive on the socket, so read until it is empty.
+            if received.datagrams == 0 || !(received.more || self.receiver.owns_log) {
+                break;
+            }
+        }
+        self.close_gap(f)?;
+        self.persist(f)?;
+        if self.receiver.owns_log {
+            // U8: the kernel appends again. Prepares that are still in the socket wait for the next poll.
+            self.reopen(false)?;
+        }
+        self.send_acks();
+        Ok(())
+    }
+
+    /// Reports a commit number that is new in this opening (F10), and a new gap.
+    pub(super) fn report_commit_and_gap(&mut self, f: &mut dyn FnMut(Event<'_>)) {
+        let Receiver { follower, commit_reported, .. } = &mut self.receiver;
+        follower.commit = follower.commit.max(self.path.commit_seen(self.gate.epoch()));
+        if follower.commit > *commit_reported {
+            *commit_reported = follower.commit;
+            f(Event::Commit { view: self.gate.view(), commit: follower.commit });
+        }
+        if let Some((have, missing)) = follower.take_gap() {
+            f(Event::Gap { have, missing });
+        }
+    }
+
+    /// Delivers the kernel log (U2) and releases its slots.
+    pub(super) fn drain(&mut self, f: &mut dyn FnMut(Event<'_>)) {
+        if self.gate.state() != GateState::Follow || !self.path.appends() {
+            return;
+        }
+        let from = self.receiver.follower.held;
+        let (last_batch, stats) = (&mut self.receiver.last_batch, &mut self.stats);
+        let held = self.path.drain(from, &mut |logged: Logged<'_>| {
+            last_batch.note(logged.view, logged.round_tag, logged.leader_epoch);
+            stats.logged_by_kernel += 1;
+            f(logged.into());
+        });
+        if held != from {
+            self.receiver.follower.held = held;
+            if self.receiver.is_log_pinned {
+                self.receiver.must_persist = true;
+            } else {
+                self.path.release(held);
+            }
+        }
+    }
+
+    /// Has the caller persist the delivered entries. This must precede any ack, slot reuse or opening.
+    pub(super) fn persist(&mut self, f: &mut dyn FnMut(Event<'_>)) -> Result<()> {
+        if !std::mem::take(&mut self.receiver.must_persist) {
+            return Ok(());
+        }
+        let is_kept = AtomicBool::new(false);
+        f(Event::Keep(Keeping(&is_kept)));
+        if !is_kept.into_inner() {
+            self.force_freeze()?;
+            return Err(Error::NotKept);
+        }
+        self.path.release(self.receiver.follower.held);
+        Ok(())
+    }
+
+    /// Processes one batch of datagrams from each socket.
+    fn receive_batch(&mut self, f: &mut dyn FnMut(Event<'_>)) -> Result<Received> {
+        let received = self.socket.receive().map_err(Error::io("recvmmsg"))?;
+        if received.datagrams > 0 {
+            let ring = self.socket.take_ring();
+            let result = self.on_ring(&ring, false, f);
+            self.socket.put_ring(ring);
+            result?;
+        }
+        let Some(group) = &mut self.group_socket else { return Ok(received) };
+        let of_group = group.receive().map_err(Error::io("recvmmsg"))?;
+        if of_group.datagrams > 0 {
+            let ring = group.take_ring();
+            let result = self.on_ring(&ring, true, f);
+            if let Some(group) = &mut self.group_socket {
+                group.put_ring(ring);
+            }
+            result?;
+        }
+        Ok(Received {
+            datagrams: received.datagrams + of_group.datagrams,
+            more: received.more || of_group.more,
+        })
+    }
+
+    /// `targeted`: the datagrams went to a group, and only those whose targets name us are for us.
+    fn on_ring(&mut self, ring: &Ring, targeted: bool, f: &mut dyn FnMut(Event<'_>)) -> Result<()> {
+        for i in 0..ring.len() {
+            let (bytes, from) = ring.datagram(i);
+            match wire::parse(bytes) {
+                Ok((header, _))
+                    if targeted && !ReplicaSet::from_mask(header.targets.get()).contains(self.config.me) => {}
+                Ok((header, payload)) => {
+                    self.note_heard(header);
+                    self.on_datagram(header, payload, from, f)?;
+                }
+                Err(_) => self.stats.malformed += 1,
+            }
+        }
+        Ok(())
+    }
+
+    fn on_datagram(
+        &mut self,
+        header: &Header,
+        payload: &[u8],
+        from: SocketAddr,
+        f: &mut dyn FnMut(Event<'_>),
+    ) -> Result<()> {
+        let ours = self.config.wire_hash();
+        if let Err(verdict) = rules::admit_config(header, self.config.group, ours) {
+            self.stats.refuse(verdict);
+            let config_hash = header.config_hash.get();
+            let keys_differ = auth::differ_by_keys(config_hash, ours);
+            f(Event::Misconfigured { from, config_hash, keys_differ });
+            return Ok(());
+        }
+        let Some(kind) = header.kind() else { return Ok(()) };
+        if let Err(verdict) = self.admit_name(header, payload) {
+            self.stats.refuse(verdict);
+            return Ok(());
+        }
+        if kind == Kind::Message {
+            let sender = header.sender().filter(|sender| self.lives_at(*sender, from));
+            if fragments::is_fragment(header) {
+                let whole = sender.and_then(|sender| self.receiver.fragments.join(sender, header, payload));
+                return whole.map_or(Ok(()), |whole| self.on_reassembled(&whole, from, f));
+            }
+            let (incarnation, count) = (header.incarnation.get(), header.round_tag.get());
+            if sender.is_some() && count >> OP_BITS != 0 {
+                // Commits are counted along with messages, and in a tagged word (U9).
+                self.stats.refuse(Verdict::PassMalformed);
+                return Ok(());
+            }
+            let fresh = sender.is_some_and(|sender| {
+                let expected = self.receiver.incarnations[sender.index()];
+                if rules::incarnation_counts(expected, incarnation) {
+                    self.receiver.replay.is_new_message(sender, count)
+                } else {
+                    incarnation > expected
+                        && self.receiver.replay.is_new_of_stranger(sender, incarnation, count)
+                }
+            });
+            f(Event::Message { from, sender, incarnation, fresh, payload });
+            return Ok(());
+        }
+        if let Err(verdict) = self.admit(kind, header, from, f) {
+            self.stats.refuse(verdict);
+            return Ok(());
+        }
+        match kind {
+            Kind::PrepareOk => self.leader.on_ack(ReplicaId(header.sender), header),
+            Kind::Prepare => self.on_prepare(header, payload, f)?,
+            Kind::Commit | Kind::Message | Kind::AskTail | Kind::Tail => {}
+        }
+        Ok(())
+    }
+
+    /// Processes a reassembled datagram.
+    fn on_reassembled(&mut self, whole: &[u8], from: SocketAddr, f: &mut dyn FnMut(Event<'_>)) -> Result<()> {
+        match wire::parse(whole) {
+            Ok((header, payload))
+                if header.kind() != Some(Kind::Message) || !fragments::is_fragment(header) =>
+            {
+                self.on_datagram(header, payload, from, f)
+            }
+            _ => {
+                self.stats.malformed += 1;
+                Ok(())
+            }
+        }
+    }
+
+    /// Counts a packet by its claimed sender, before authentication.
+    fn note_heard(&mut self, header: &Header) {
+        match header.kind() {
+            Some(Kind::Message) if usize::from(header.sender) >= self.config.members.len() => {
+                self.stats.heard.outside += 1;
+            }
+            Some(kind) => self.stats.heard.note(kind, 1),
+            None => {}
+        }
+    }
+
+    fn lives_at(&self, member: ReplicaId, from: SocketAddr) -> bool {
+        self.config.members.get(member.index()).is_some_and(|home| rules::same_address(*home, from))
+    }
+
+    /// F4: rejects our own reflected packets, and checks the tags of members and clients that have keys.
+    fn admit_name(&self, header: &Header, payload: &[u8]) -> std::result::Result<(), Verdict> {
+        if usize::from(header.sender) >= self.config.members.len() {
+            let keys = self.config.client_keys.as_ref();
+            return keys.map_or(Ok(()), |keys| keys.admit_client(header, payload));
+        }
+        if header.sender == self.config.me.0 {
+            return Err(Verdict::DropSource);
+        }
+        self.config.keys.as_ref().map_or(Ok(()), |keys| keys.admit(self.config.me, header, payload))
+    }
+
+    /// Checks F2 to F4 and L2, and records the leader's commit number and heartbeat.
+    fn admit(
+        &mut self,
+        kind: Kind,
+        header: &Header,
+        from: SocketAddr,
+        f: &mut dyn FnMut(Event<'_>),
+    ) -> std::result::Result<(), Verdict> {
+        if let Err(verdict) = rules::admit_view(self.gate.view(), header.view()) {
+            // A member's word, from a member's address and the incarnation that it has now: otherwise a stranger, or what was
+            // kept of an earlier founding of the group, could keep us asking.
+            if verdict == Verdict::PassViewNew
+                && let Some(sender) = header.sender()
+                && self.lives_at(sender, from)
+                && rules::incarnation_counts(
+                    self.receiver.incarnations[sender.index()],
+                    header.incarnation.get(),
+                )
+            {
+                f(Event::NewerView { view: header.view(), sender });
+            }
+            return Err(verdict);
+        }
+        if matches!(kind, Kind::AskTail | Kind::Tail) {
+            return self.on_tail(kind, header, from, f);
+        }
+        rules::admit_gate(kind, self.gate.state())?;
+        let members = &self.config.members;
+        let expected = |peer: ReplicaId| self.receiver.incarnations[peer.index()];
+        if kind == Kind::PrepareOk {
+            rules::admit_voter(self.config.me, members, expected, header, from)?;
+            if !self.leader.is_for_us(self.gate.view(), header) {
+                return Err(Verdict::DropVoteStale);
+            }
+        } else {
+            rules::admit_leader(self.gate.leader(), members, expected, header, from)?;
+            self.receiver.follower.commit = self.receiver.follower.commit.max(header.commit());
+            self.receiver.replay.keep(self.path.heard(self.gate.epoch()));
+            if self.receiver.replay.is_new_of_leader(header) {
+                self.receiver.last_leader_ns = self.clock.now_ns();
+            }
+        }
+        Ok(())
+    }
+
+    fn on_prepare(&mut self, header: &Header, payload: &[u8], f: &mut dyn FnMut(Event<'_>)) -> Result<()> {
+        self.drain(f);
+        if self.receiver.follower.arrive(header, payload) == Arrival::Next {
+            self.take_over(f)?;
+            // The kernel may have logged it between the look and the freeze.
+            if self.receiver.follower.arrive(header, payload) == Arrival::Next {
+                self.append(header, payload, f);
+            }
+        }
+        Ok(())
+    }
+
+    /// U8: two appenders never overlap. Freezes and drains, unless that was done in this poll.
+    fn take_over(&mut self, f: &mut dyn FnMut(Event<'_>)) -> Result<()> {
+        if self.path.appends() && !self.receiver.owns_log && !self.plants().append_beside_kernel {
+            self.path.freeze()?;
+            self.drain(f);
+            self.receiver.owns_log = true;
+            self.stats.taken_over += 1;
+        }
+        Ok(())
+    }
+
+    fn append(&mut self, header: &Header, payload: &[u8], f: &mut dyn FnMut(Event<'_>)) {
+        assert!(self.gate.state() == GateState::Follow, "U1: only a follower appends");
+        assert!(header.first() == self.receiver.follower.held.next(), "U7: the log must have no gap");
+        self.receiver.last_batch.note(header.view(), header.round_tag.get(), header.leader_epoch());
+        self.stats.logged_by_user += 1;
+        self.receiver.must_persist = self.receiver.is_log_pinned;
+        f(Event::Logged { view: header.view(), first: header.first(), last: header.last(), payload });
+        self.receiver.follower.take(header);
+    }
+
+    /// Appends early batches whose turn has come.
+    fn close_gap(&mut self, f: &mut dyn FnMut(Event<'_>)) -> Result<()> {
+        // What waits since before the gate was frozen belongs to a view that this replica has left: logged and
+        // acknowledged now it would be missing in the vote (U1, C3).
+        if self.gate.state() != GateState::Follow || !self.receiver.follower.waits_for_gap() {
+            return Ok(());
+        }
+        self.drain(f);
+        while let Some((header, payload)) = self.receiver.follower.next_early() {
+            self.take_over(f)?;
+            if header.first() == self.receiver.follower.held.next() {
+                self.append(&header, &payload, f);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the last op delivered in [`Event::Logged`], or the op with which the gate was opened since.
+    #[doc(alias = "last_op")]
+    pub fn held(&self) -> OpNumber {
+        self.receiver.follower.held
+    }
+
+    /// Makes acknowledged ops survive a crash of this process.
+    ///
+    /// Creates the directory `log` on a BPF file system and pins the kernel log there ([`crate::kept`]). Ops
+    /// that user space logs are acknowledged once the caller has persisted them ([`Event::Keep`]). The caller
+    /// must also persist its log before each opening of the gate.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Role`] if the gate has ever been opened. Also fails if the log cannot be pinned in `log`.
+    #[doc(alias = "pin_log")]
+    pub fn keep_log(&mut self, log: &Path) -> Result<()> {
+        if self.gate.epoch() != Epoch(0) {
+            return Err(self.gate.refusal("keeping the log", "be new"));
+        }
+        if self.path.appends() {
+            self.path.pin_log(log)?;
+        }
+        self.receiver.is_log_pinned = true;
+        Ok(())
+    }
+
+    /// Returns whether [`Endpoint::keep_log`] is in effect.
+    pub fn keeps_log(&self) -> bool {
+        self.receiver.is_log_pinned
+    }
+
+    /// Counts acks from `peer` only if they carry this incarnation. With 0, none count (L2).
+    pub fn expect_incarnation(&mut self, peer: ReplicaId, incarnation: u32) {
+        let before = std::mem::replace(&mut self.receiver.incarnations[peer.index()], incarnation);
+        self.path.expect_incarnation(peer, incarnation);
+        if before != incarnation {
+            // A new incarnation restarts its sequence numbers.
+            let leads = peer == self.gate.leader();
+            self.receiver.replay.introduce(peer, incarnation, leads);
+            if leads && self.gate.state() == GateState::Follow {
+                self.path.restart_count(self.gate.epoch(), self.receiver.replay.leader().count);
+            }
+        }
+    }
+
+    /// Returns when the kernel or user space last received a fresh packet from the leader, in
+    /// `CLOCK_MONOTONIC` nanoseconds (U9).
+    ///
+    /// A valid packet is fresh if it carries new ops or is a new Commit. Replays do not count. The kernel's
+    /// timestamps can be early by up to 25 ms.
+    #[doc(alias = "heartbeat")]
+    pub fn last_leader_ns(&self) -> u64 {
+        self.receiver.last_leader_ns.max(self.path.last_leader_ns())
+    }
+
+    /// Acknowledges ops up to `op` to the leader, with [`Acks::ByCaller`](crate::config::Acks::ByCaller).
+    /// Opening the gate resets the durable op, so call this again afterwards.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Role`] if the endpoint is not following.
+    pub fn acknowledge(&mut self, op: OpNumber) -> Result<()> {
+        self.gate.require(GateState::Follow, "an ack")?;
+        let op = op.min(self.receiver.follower.held);
+        if op.0 == 0 {
+            return Ok(());
+        }
+        self.receiver.follower.make_durable(op);
+        self.publish_durable();
+        if !self.receiver.last_batch.is_of(self.gate.view()) {
+            // Nothing of this view to echo yet. A resend will find the op durable, here or in the kernel (F8).
+            return Ok(());
+        }
+        let ack =
+            self.sender.origin().prepare_ok(&self.receiver.last_batch.batch(op), Some(self.gate.leader()));
+        queue_ack(&mut self.socket, &mut self.stats, &ack, self.config.members[self.gate.leader().index()]);
+        Ok(())
+    }
+
+    /// Queues the pending acks (U7).
+    fn send_acks(&mut self) {
+        assert!(self.receiver.is_persisted(), "U7: ops must be persisted before they are acknowledged");
+        let to = self.config.members[self.gate.leader().index()];
+        for header in self.receiver.follower.take_acks(self.config.me, self.config.incarnation) {
+            queue_ack(&mut self.socket, &mut self.stats, &header, to);
+        }
+    }
+
+    /// F8: publishes the durable op, which is tagged with the epoch.
+    pub(super) fn publish_durable(&mut self) {
+        if let Some(durable) = self.receiver.follower.durable().filter(|op| op.0 > 0) {
+            self.path.durable(self.gate.epoch(), durable);
+        }
+    }
+
+    /// F10, U9: copies the kernel's commit number and replay state, which end with the epoch.
+    pub(super) fn save_kernel_progress(&mut self) {
+        self.receiver.follower.commit =
+            self.receiver.follower.commit.max(self.path.commit_seen(self.gate.epoch()));
+        self.receiver.replay.keep(self.path.heard(self.gate.epoch()));
+    }
+}
