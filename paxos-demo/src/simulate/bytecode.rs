@@ -6,12 +6,27 @@ use electrode::simulation::FastPath;
 
 use super::check::Violation;
 #[cfg(feature = "ebpf")]
-use super::wire::MAC;
+use super::frame::MAC;
 
 #[cfg(not(feature = "ebpf"))]
 pub(super) use self::none::{Object, TestRunError};
 #[cfg(feature = "ebpf")]
 pub(super) use electrode::simulation::{Bytecode as Object, TestRunError};
+
+/// How the kernel programs of a run are carried out.
+#[derive(Copy, Clone, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
+pub enum Programs {
+    /// A model that can be preempted between any two steps.
+    #[default]
+    #[value(name = "model")]
+    Stepped,
+    /// The model, with each program run atomically.
+    Whole,
+    /// The real bytecode, run atomically; needs the privileges to load it.
+    Bytecode,
+    /// The same seed with `whole` and with `bytecode`: a difference is a violation.
+    Compare,
+}
 
 /// Loads the programs of a new life. Every member has a hook of its own for a whole seed, which is drawn apart from
 /// all else: the same happens without bytecode.

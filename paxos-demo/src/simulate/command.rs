@@ -10,9 +10,10 @@ use std::time::{Duration, Instant};
 use clap::ValueEnum;
 use indicatif::{ProgressBar, ProgressStyle};
 
+use super::bytecode::Programs;
 use super::check::Coverage;
-use super::run::{Outcome, Setting, panic_message, run_seed};
-use super::whole::Programs;
+use super::panics::panic_message;
+use super::run::{Outcome, Setting, run_seed};
 use crate::cli::{EXIT_DONE, EXIT_FAILED, EXIT_USAGE, SimulateArgs};
 use electrode_replica::core::plant::{Plant, UnknownPlant};
 

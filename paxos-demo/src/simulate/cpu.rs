@@ -5,11 +5,12 @@ use electrode::model::{Action, Outcome, Run, Step, frame};
 use electrode::wire;
 use electrode::words::{GateState, GateWord};
 
+use super::bytecode::Programs;
 use super::check::{Promise, Violation};
+use super::frame::Frame;
 use super::machine::{Machine, Process};
 use super::weather::{MS, US};
-use super::whole::Programs;
-use super::world::{Frame, Happening, World};
+use super::world::{Happening, World};
 
 impl World {
     /// A frame reaches a machine.
@@ -38,7 +39,7 @@ impl World {
                 Action::Pass => {}
                 Action::Drop => return true,
                 Action::Reply(reply) => {
-                    self.trace.line(self.now, |line| line.push_str(&format!("r{node} GHOST acknowledges")));
+                    trace!(self, "r{node} GHOST acknowledges");
                     self.leave(node, reply.into(), true);
                     return true;
                 }
@@ -189,9 +190,7 @@ impl World {
         if outcome.rang {
             self.ring(node);
         }
-        self.trace.line(self.now, |line| {
-            line.push_str(&format!("r{node} cpu{cpu} {}: {}", outcome.verdict.name(), describe(frame)));
-        });
+        trace!(self, "r{node} cpu{cpu} {}: {}", outcome.verdict.name(), describe(frame));
         match outcome.action {
             Action::Pass => self.deliver(node, frame),
             Action::Drop => {}
@@ -215,9 +214,7 @@ impl World {
         }
         let full = machine.inbox.len() >= self.weather.socket_room || self.staged_full(node);
         if full || self.weather.socket_loses.hit(&mut self.rng) {
-            self.trace.line(self.now, |line| {
-                line.push_str(&format!("r{node} socket loses {}", describe(frame)));
-            });
+            trace!(self, "r{node} socket loses {}", describe(frame));
             return;
         }
         let bytes = datagram.payload(frame).to_vec();

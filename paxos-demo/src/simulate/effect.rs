@@ -1,7 +1,6 @@
 //! What can happen to a process wherever it touches the world.
 
 use super::machine::Cpu;
-use super::pump::pump;
 use super::world::{Shared, World, lock};
 
 /// A process dies in the middle of whatever it does: the payload of the unwinding.
@@ -21,8 +20,7 @@ pub(super) fn effect(shared: &Shared, node: usize, what: &'static str) {
     }
     world.nudge_cpus(node);
     if world.dies_here(node) {
-        let now = world.now;
-        world.trace.line(now, |line| line.push_str(&format!("r{node} dies at {what}")));
+        trace!(world, "r{node} dies at {what}");
         drop(world);
         std::panic::resume_unwind(Box::new(Killed));
     }
@@ -31,8 +29,7 @@ pub(super) fn effect(shared: &Shared, node: usize, what: &'static str) {
         weather.interrupt.hit(rng)
     } {
         let longest = world.weather.interrupt_ns_max;
-        let now = world.now;
-        world.trace.line(now, |line| line.push_str(&format!("r{node} is interrupted at {what}")));
+        trace!(world, "r{node} is interrupted at {what}");
         drop(world);
         pass_time(shared, node, longest);
     }
@@ -48,8 +45,9 @@ pub(super) fn pass_time(shared: &Shared, node: usize, longest: u64) {
     let most = world.rng.u64(1..=longest);
     let until = world.now + world.rng.u64(1..=most);
     world.interrupted += 1;
+    let event_loop = world.event_loop;
     drop(world);
-    pump(shared, until);
+    event_loop(shared, until);
     let mut world = lock(shared);
     world.interrupted -= 1;
     if world.nodes[node].doomed {

@@ -67,9 +67,7 @@ impl World {
             }
             Fault::Stop => {
                 let until = now + self.rng.u64(MS..40 * MS);
-                self.trace.line(now, |line| {
-                    line.push_str(&format!("r{node} is stopped until {:.3} ms", until as f64 / 1e6));
-                });
+                trace!(self, "r{node} is stopped until {:.3} ms", until as f64 / 1e6);
                 self.nodes[node].stopped_until = until;
             }
             Fault::Kill => {
@@ -99,18 +97,13 @@ impl World {
                 // With its log on disk it ends at the next write.
                 if self.may_lose(node) {
                     let until = now + self.rng.u64(MS..100 * MS);
-                    self.trace.line(now, |line| {
-                        line.push_str(&format!(
-                            "the disk of r{node} is full until {:.3} ms",
-                            until as f64 / 1e6
-                        ));
-                    });
+                    trace!(self, "the disk of r{node} is full until {:.3} ms", until as f64 / 1e6);
                     self.nodes[node].full_until = until;
                 }
             }
             Fault::Leave => {
                 if self.may_lose(node) {
-                    self.trace.line(now, |line| line.push_str(&format!("r{node} is asked to leave")));
+                    trace!(self, "r{node} is asked to leave");
                     self.nodes[node].leaves_by = Some(self.weather.time_of(node, now) + LEAVE_NS_MAX);
                 }
             }
@@ -129,7 +122,6 @@ impl World {
         if node >= self.weather.voters() && self.weather.vote_every_ns > 0 {
             return;
         }
-        let now = self.now;
         let machine = &self.nodes[node];
         let (life, latest) = (ReplicaId(node as u8), machine.disk.incarnation);
         let Some(copy) = &machine.copy else {
@@ -139,7 +131,7 @@ impl World {
             if latest % 4 == 3 {
                 disk = Disk::of_replacement(latest);
             }
-            self.trace.line(now, |line| line.push_str(&format!("a copy is made of the disk of r{node}")));
+            trace!(self, "a copy is made of the disk of r{node}");
             self.nodes[node].copy = (latest > 0).then_some(Copied { disk, is_due: false });
             return;
         };
@@ -152,7 +144,7 @@ impl World {
             && self.may_forget(node)
             && self.may_lose(node)
         {
-            self.trace.line(now, |line| line.push_str(&format!("r{node} will start from the copy")));
+            trace!(self, "r{node} will start from the copy");
             let machine = &mut self.nodes[node];
             machine.copy.iter_mut().for_each(|copy| copy.is_due = true);
             machine.dies_in = Some(self.rng.u32(0..60));
@@ -200,8 +192,7 @@ impl World {
             2 if all_have_numbers => Fate::IsOfThePast { replaced: false },
             _ => Fate::Gone,
         };
-        let now = self.now;
-        self.trace.line(now, |line| line.push_str(&format!("r{node} will be lost: {fate:?}")));
+        trace!(self, "r{node} will be lost: {fate:?}");
         self.nodes[node].fate = fate;
         self.nodes[node].dies_in = Some(self.rng.u32(0..60));
     }

@@ -42,8 +42,8 @@ impl World {
         if reached {
             self.key_step += 1;
             self.keys_change_at = self.now + self.rng.u64(20 * MS..600 * MS);
-            let (now, step) = (self.now, self.key_step);
-            self.trace.line(now, |line| line.push_str(&format!("the keys change: step {step}")));
+            let step = self.key_step;
+            trace!(self, "the keys change: step {step}");
         }
     }
 

@@ -12,10 +12,9 @@ use electrode::words::mac_word;
 
 use super::bytecode::Object;
 use super::disk::Disk;
-use super::votes::File;
+use super::frame::Frame;
+use super::frame::MAC;
 use super::weather::Weather;
-use super::wire::MAC;
-use super::world::Frame;
 use crate::driver::Driver;
 use electrode_replica::core::plant::{Plant, Plants};
 use electrode_replica::node::config::{ClusterConfig, Durability};
@@ -78,6 +77,17 @@ pub(super) struct Copied {
     pub disk: Disk,
     /// It is put back when the replica starts next.
     pub is_due: bool,
+}
+
+/// The cluster.toml of a member.
+#[derive(Copy, Clone, Debug, PartialEq, Eq)]
+pub(super) enum File {
+    /// It names those who were there when the member came.
+    AsAtFirst,
+    /// The member has asked its operator for a newer one, in this life.
+    Doubted,
+    /// It names all.
+    Whole,
 }
 
 /// One machine.

@@ -20,26 +20,47 @@
 //!
 //! What must hold is checked from outside (`check`): frames, calls of fast path and disk, what is handed to
 //! the replica and what it wants done. A seed decides everything; the same seed gives the same trace.
+//!
+//! Imports point one way. Each layer uses only those before it:
+//!
+//! 1. State: `frame`, `weather`, `disk`, `check`, `machine`, `links`, `clients`, `stage`.
+//! 2. `world`, which holds that state and the event queue.
+//! 3. Event handlers, such as `wire`, `cpu`, `faults` and `requests`.
+//! 4. A process and its environment: `effect`, `transport`, `kernel_path`, `storage`, `processes`.
+//! 5. The event loop `pump`, and its callers `run` and `story`.
+
+/// Adds a line to the trace of a world. The arguments are evaluated only if the trace is kept as text.
+macro_rules! trace {
+    ($world:ident, $($text:tt)*) => {{
+        let now = $world.now;
+        $world.trace.line(now, |line| line.push_str(&format!($($text)*)))
+    }};
+}
 
 mod bytecode;
 mod check;
 mod clients;
 mod command;
-mod compare;
 mod cpu;
 mod disk;
 mod effect;
 mod encoder;
 mod expiry;
 mod faults;
+mod frame;
 mod kernel_path;
 mod keys;
 pub mod linearize;
+mod links;
 mod machine;
+mod panics;
 mod processes;
 mod pump;
 mod recordings;
+mod requests;
 mod run;
+mod stage;
+mod storage;
 pub mod story;
 #[cfg(test)]
 mod tests;
@@ -52,7 +73,7 @@ mod whole;
 mod wire;
 mod world;
 
+pub use bytecode::Programs;
 pub use check::{Coverage, Violation};
 pub use command::{SimulateError, simulate};
 pub use run::{Outcome, Setting, run_seed};
-pub use whole::Programs;

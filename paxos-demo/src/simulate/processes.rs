@@ -8,20 +8,20 @@ use electrode::simulation::{Clock, EndpointPlants, FastPath};
 use electrode::types::{OpNumber, ReplicaId, View};
 use electrode::{Endpoint, Event};
 
-use super::bytecode;
+use super::bytecode::{self, Programs};
 use super::check::{Violation, times};
-use super::disk::{Disk, SimStorage};
+use super::disk::Disk;
 use super::effect::Killed;
 use super::encoder::SimEncoder;
 use super::kernel_path::SimKernel;
 use super::keys;
-use super::machine::{ANSWERS, Fate, OFFLOADS, Process, memory};
-use super::run::panic_message;
+use super::machine::{ANSWERS, Fate, File, OFFLOADS, Process, memory};
+use super::panics::panic_message;
+use super::storage::SimStorage;
 use super::transport::SimTransport;
-use super::votes::{self, File};
+use super::votes;
 use super::watched_path::WatchedPath;
 use super::weather::{MS, PAYLOAD_BYTES, Times, US};
-use super::whole::Programs;
 use super::world::{Happening, Shared, World, lock};
 use crate::driver::{Driver, DriverError, Observer};
 use crate::replica::{Action, Fatal, GateRole, Memory, Replica, ReplicaConfig, Warning};
@@ -56,7 +56,7 @@ impl Observer for Witnessed {
         let mut world = lock(&self.shared);
         // A leader counts on from what it heard last of a clock, with its own, which may be fast.
         let true_time_ms = Clock::Virtual(world.clock()).unix_ms() + world.weather.gained_ms(world.now);
-        let (now, node) = (world.now, self.node);
+        let node = self.node;
         if let Action::OpenGate { role: GateRole::Lead, view, .. } = action {
             let alone = leads_alone(&world, node, *view);
             world.violate(alone);
@@ -81,7 +81,7 @@ impl Observer for Witnessed {
             _ => Ok(()),
         };
         if !matches!(action, Action::Prepare { .. } | Action::Send { .. } | Action::Reply { .. }) {
-            world.trace.line(now, |line| line.push_str(&format!("r{node} {action:?}")));
+            trace!(world, "r{node} {action:?}");
         }
         world.violate(checked);
     }
@@ -193,7 +193,7 @@ impl World {
         machine.wake_at = u64::MAX;
         machine.inbox.clear();
         let life = machine.life;
-        self.trace.line(self.now, |line| line.push_str(&format!("r{node} is dead")));
+        trace!(self, "r{node} is dead");
         let detach = self.now + self.rng.u64(0..MS);
         self.plan(detach, Happening::Detach { node, life });
         if self.stage.is_some() {
@@ -212,8 +212,7 @@ impl World {
 
     /// A machine loses its power: everything but what is on disk is gone at once.
     pub(super) fn lost_power(&mut self, node: usize) {
-        let now = self.now;
-        self.trace.line(now, |line| line.push_str(&format!("r{node} loses power")));
+        trace!(self, "r{node} loses power");
         let machine = &mut self.nodes[node];
         machine.attached = false;
         machine.lost_power = self.weather.durability == Durability::Process;
@@ -240,8 +239,7 @@ pub(super) fn start(shared: &Shared, node: usize) {
     }
     let life = world.nodes[node].life + 1;
     let incarnation = life;
-    let now = world.now;
-    world.trace.line(now, |line| line.push_str(&format!("r{node} starts, life {life}")));
+    trace!(world, "r{node} starts, life {life}");
     let mut fresh = memory(node, &world.config, &world.weather, incarnation, world.plants);
     let keeps_log = world.weather.durability == Durability::Process;
     let (key_step, members) = (world.key_step, world.weather.members);
@@ -472,8 +470,7 @@ impl World {
         if !may_end {
             self.violate(Err(Violation::new("stop", node, error.to_string())));
         }
-        let now = self.now;
-        self.trace.line(now, |line| line.push_str(&format!("r{node} stops: {error}")));
+        trace!(self, "r{node} stops: {error}");
         self.died(node);
     }
 

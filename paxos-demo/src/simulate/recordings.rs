@@ -3,45 +3,16 @@
 //! With keys, too, what was said once has a right tag for as long as the key is in use. Replays of the same lives are
 //! doubled frames ([`super::wire`]); these are what a process meets that has no memory of having heard them.
 
-use std::collections::VecDeque;
-
+use super::frame::Frame;
+use super::links::Kept;
 use super::weather::{MS, US};
-use super::world::{Frame, Happening, World};
+use super::world::{Happening, World};
 
 /// Frames that are kept of each link: how its first lives began, and what was said last.
 const FIRST_MAX: usize = 60;
 const LAST_MAX: usize = 240;
 /// Frames that are played back in a row.
 const ROW_MAX: usize = 80;
-
-/// A frame, and the lives of its sender and receiver when it was sent.
-struct Kept {
-    lives: [u32; 2],
-    frame: Frame,
-}
-
-/// What was said on one link, oldest first.
-#[derive(Default)]
-struct Tape {
-    first: Vec<Kept>,
-    last: VecDeque<Kept>,
-}
-
-/// What was said on all links.
-pub(super) struct Recordings {
-    members: usize,
-    tapes: Vec<Tape>,
-}
-
-impl Recordings {
-    pub(super) fn new(members: usize) -> Self {
-        Self { members, tapes: (0..members * members).map(|_| Tape::default()).collect() }
-    }
-
-    fn tape(&mut self, from: usize, to: usize) -> &mut Tape {
-        &mut self.tapes[from * self.members + to]
-    }
-}
 
 impl World {
     /// Somebody listens as long as there are faults, whether the frame arrives or not.
@@ -91,7 +62,6 @@ impl World {
             self.checker.coverage.played_back += 1;
             self.plan(at, Happening::Arrive { node: to, frame });
         }
-        let now = self.now;
-        self.trace.line(now, |line| line.push_str(&format!("what r{from} told r{to} is played back")));
+        trace!(self, "what r{from} told r{to} is played back");
     }
 }

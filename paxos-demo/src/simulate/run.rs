@@ -1,22 +1,20 @@
 //! One seed from its first to its last event.
 
-use std::any::Any;
-use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, Once};
+use std::sync::{Arc, Mutex};
 
 use electrode::abi::Verdict;
 use fastrand::Rng;
 
+use super::bytecode::Programs;
 use super::check::{Coverage, Violation};
-use super::compare::compare;
 use super::expiry::{ExpiryWorkload, is_expiry_seed};
 use super::machine::{Fate, Process};
+use super::panics::quietly;
 use super::pump::pump;
 use super::trace::Trace;
 use super::weather::{MS, US, Weather};
-use super::whole::Programs;
 use super::world::{Happening, Shared, World, lock};
 use electrode_replica::core::plant::Plants;
 use electrode_replica::node::config::{ClusterConfig, Durability};
@@ -72,7 +70,7 @@ pub fn run_seed(seed: u64, setting: &Setting) -> Outcome {
 }
 
 /// Runs one seed with one kind of programs.
-pub(super) fn run_once(seed: u64, setting: &Setting) -> Outcome {
+fn run_once(seed: u64, setting: &Setting) -> Outcome {
     let mut rng = Rng::with_seed(seed);
     let weather = Weather::draw(&mut rng, setting.replicas, setting.durability);
     run_in(Weather { expiry: is_expiry_seed(seed), ..weather }, rng, seed, setting)
@@ -85,7 +83,7 @@ pub(super) fn run_in(mut weather: Weather, rng: Rng, seed: u64, setting: &Settin
     let config = cluster_config(&weather);
     let mut trace = Trace::new(setting.trace);
     trace.line(0, |line| line.push_str(&format!("seed {seed}: {weather:?}")));
-    let mut world = World::new(rng, weather, setting.plants, setting.programs, config, trace);
+    let mut world = World::new(rng, weather, setting.plants, setting.programs, config, trace, pump);
     world.seed = seed;
     world.clients.expiry = expiry;
     for node in 0..world.nodes.len() {
@@ -168,9 +166,7 @@ impl World {
         }
         Ok(())
     }
-}
 
-impl World {
     /// The drivers hold the world: taken out, or neither would ever go. Not to be dropped under the lock.
     pub(super) fn take_processes(&mut self) -> Vec<Process> {
         self.nodes.iter_mut().map(|m| std::mem::replace(&mut m.process, Process::Dead)).collect()
@@ -204,38 +200,33 @@ pub(super) fn cluster_config(weather: &Weather) -> ClusterConfig {
     config
 }
 
-thread_local! {
-    /// Whether panics of this thread are expected and caught; the last one's text.
-    static QUIET: RefCell<bool> = const { RefCell::new(false) };
-    static LAST_PANIC: RefCell<Option<String>> = const { RefCell::new(None) };
+/// Runs a seed both ways. The outcome is the bytecode's; a difference is a violation unless a rule was broken in
+/// both.
+fn compare(seed: u64, setting: &Setting) -> Outcome {
+    let run = |programs, trace| run_once(seed, &Setting { programs, trace, ..*setting });
+    let (model, mut bytecode) = (run(Programs::Whole, setting.trace), run(Programs::Bytecode, setting.trace));
+    if is_same(&model, &bytecode) {
+        return bytecode;
+    }
+    let lines = if setting.trace {
+        (model.lines, bytecode.lines.clone())
+    } else {
+        (run(Programs::Whole, true).lines, run(Programs::Bytecode, true).lines)
+    };
+    let what = first_difference(&lines.0, &lines.1);
+    bytecode.violation = Some(Violation::new("differs", 0, what));
+    bytecode
 }
 
-/// Panics inside a simulated process are findings: they are kept instead of printed.
-fn hush_panics() {
-    static HOOK: Once = Once::new();
-    HOOK.call_once(|| {
-        let before = std::panic::take_hook();
-        std::panic::set_hook(Box::new(move |info| {
-            if QUIET.with_borrow(|quiet| *quiet) {
-                LAST_PANIC.with_borrow_mut(|last| *last = Some(info.to_string()));
-            } else {
-                before(info);
-            }
-        }));
-    });
+/// The trace has all events, frames, verdicts, counters and memory; the rest is what it comes to.
+fn is_same(one: &Outcome, other: &Outcome) -> bool {
+    let key = |of: &Outcome| (of.trace_hash, of.events, of.ops, of.answers, of.virtual_ns, of.coverage);
+    key(one) == key(other) && one.verdicts == other.verdicts && one.violation == other.violation
 }
 
-/// Runs with the panics of this thread kept instead of printed.
-pub(super) fn quietly<T>(run: impl FnOnce() -> T) -> T {
-    hush_panics();
-    QUIET.with_borrow_mut(|quiet| *quiet = true);
-    let result = run();
-    QUIET.with_borrow_mut(|quiet| *quiet = false);
-    result
-}
-
-/// What a panic said, with its place.
-pub(super) fn panic_message(payload: &(dyn Any + Send)) -> String {
-    let said = LAST_PANIC.with_borrow_mut(Option::take);
-    said.or_else(|| payload.downcast_ref::<String>().cloned()).unwrap_or_else(|| "a panic".into())
+/// The first line in which two traces differ.
+fn first_difference(model: &[String], bytecode: &[String]) -> String {
+    let same = model.iter().zip(bytecode).take_while(|(one, other)| one == other).count();
+    let line = |lines: &[String]| lines.get(same).cloned().unwrap_or_else(|| "nothing more".into());
+    format!("line {}:\n     model: {}\n  bytecode: {}", same + 1, line(model), line(bytecode))
 }

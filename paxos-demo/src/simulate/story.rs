@@ -4,16 +4,15 @@
 //! line says so. It is told twice. As it stands every line and every checker must hold. With the bug that it
 //! names planted, one of them must not: that is what makes it a test of its rule.
 //!
-//! `script` reads a story, `stage` carries out what it does to packets and programs, `play` runs it.
+//! `script` reads a story, `hooks` carries out what it does to packets and programs, `play` runs it.
 
+mod hooks;
 mod play;
 mod script;
-mod stage;
 
 use std::fmt;
 
 use script::Line;
-pub(super) use stage::Stage;
 
 use super::check::Violation;
 use electrode_replica::core::plant::{Plant, Plants};

@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 use electrode::simulation::Transport;
 
 use super::effect::effect;
+use super::frame::build;
 use super::kernel_path::CARRIER;
-use super::wire::build;
 use super::world::{Shared, lock};
 
 pub(super) struct SimTransport {

@@ -7,9 +7,9 @@ use std::net::SocketAddr;
 
 use electrode::types::{ReplicaId, ReplicaSet};
 
-use super::machine::{Fate, Machine, Process};
+use super::machine::{Fate, File, Machine, Process};
 use super::weather::MS;
-use super::world::World;
+use super::world::{Wish, World};
 use crate::driver::Driver;
 use electrode_replica::core::VoteChange;
 use electrode_replica::node::driver::Notice;
@@ -18,25 +18,6 @@ use electrode_replica::node::driver::Notice;
 const PATIENCE_NS: u64 = 100 * MS;
 /// When members come that are in no configuration.
 const GROWS_AT_NS: u64 = 100 * MS;
-
-/// What somebody asks for, again and again.
-#[derive(Copy, Clone, Debug)]
-pub(super) struct Wish {
-    member: ReplicaId,
-    votes: bool,
-    until: u64,
-}
-
-/// The cluster.toml of a member.
-#[derive(Copy, Clone, Debug, PartialEq, Eq)]
-pub(super) enum File {
-    /// It names those who were there when the member came.
-    AsAtFirst,
-    /// The member has asked its operator for a newer one, in this life.
-    Doubted,
-    /// It names all.
-    Whole,
-}
 
 impl World {
     /// Begins to ask for a change, if those that would vote then can bear what is lost now.
@@ -50,7 +31,7 @@ impl World {
             return;
         }
         let now = self.now;
-        self.trace.line(now, |line| line.push_str(&format!("r{node} shall vote: {votes}")));
+        trace!(self, "r{node} shall vote: {votes}");
         self.wish = Some(Wish { member, votes, until: now + PATIENCE_NS });
     }
 
@@ -106,7 +87,7 @@ impl World {
             return None;
         }
         self.nodes[node].file = File::Whole;
-        self.trace.line(self.now, |line| line.push_str(&format!("r{node} gets a new cluster.toml")));
+        trace!(self, "r{node} gets a new cluster.toml");
         Some(self.config.replicas.clone())
     }
 

@@ -5,7 +5,6 @@
 
 use std::hash::{Hash, Hasher};
 
-use clap::ValueEnum;
 use electrode::abi::Verdict;
 use electrode::model::{Action, Control, Kernel, Outcome};
 use electrode::words::GateState;
@@ -16,21 +15,6 @@ use super::world::World;
 
 /// All of a memory goes into the trace as often.
 const ALL_EVERY: u32 = 64;
-
-/// How the kernel programs of a run are carried out.
-#[derive(Copy, Clone, Debug, Default, PartialEq, Eq, ValueEnum)]
-pub enum Programs {
-    /// A model that can be preempted between any two steps.
-    #[default]
-    #[value(name = "model")]
-    Stepped,
-    /// The model, with each program run atomically.
-    Whole,
-    /// The real bytecode, run atomically; needs the privileges to load it.
-    Bytecode,
-    /// The same seed with `whole` and with `bytecode`: a difference is a violation.
-    Compare,
-}
 
 impl Machine {
     /// Runs the program on the hook over a frame.
@@ -89,7 +73,7 @@ impl World {
         if *memory_traced % ALL_EVERY == 0 {
             self.trace.mix(&[hash(kernel)]);
         }
-        self.trace.line(self.now, |line| line.push_str(&format!("r{node} {}", describe(kernel))));
+        trace!(self, "r{node} {}", describe(kernel));
     }
 
     /// All of every machine's kernel memory, into the trace.

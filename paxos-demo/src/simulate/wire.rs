@@ -3,61 +3,23 @@
 use std::net::SocketAddr;
 
 use electrode::abi::{HEADER_BYTES, Header, Kind};
-use electrode::model::frame::{self, Checksum};
+use electrode::model::frame;
 use electrode::types::OpNumber;
 use electrode::wire;
 use zerocopy::{FromBytes, IntoBytes};
 
 use super::check::Promise;
+use super::frame::{Frame, build, datagram};
 use super::keys;
 use super::weather::{MS, US};
-use super::world::{Frame, Happening, World};
+use super::world::{Happening, World};
 use electrode_replica::wire::codec;
 use electrode_replica::wire::message::Packet;
 
-/// Everybody's hardware address: there is no switch in this world.
-pub(super) const MAC: frame::Mac = [2, 0, 0, 0, 0, 1];
 /// Frames that are remembered for those who forge and replay.
 const SEEN_MAX: usize = 128;
 /// Where forged frames come from.
 const STRANGER: [u8; 4] = [10, 0, 9, 9];
-
-/// What is wrong with the links now.
-pub(super) struct Links {
-    members: usize,
-    blocked: Vec<bool>,
-    /// Nothing arrives before this; then all of it.
-    clogged_until: Vec<u64>,
-}
-
-impl Links {
-    pub(super) fn new(members: usize) -> Self {
-        Self { members, blocked: vec![false; members * members], clogged_until: vec![0; members * members] }
-    }
-
-    fn index(&self, from: usize, to: usize) -> usize {
-        from * self.members + to
-    }
-
-    pub(super) fn block(&mut self, from: usize, to: usize, blocked: bool) {
-        let index = self.index(from, to);
-        self.blocked[index] = blocked;
-    }
-
-    pub(super) fn clog(&mut self, from: usize, to: usize, until: u64) {
-        let index = self.index(from, to);
-        self.clogged_until[index] = until;
-    }
-
-    pub(super) fn mend_all(&mut self) {
-        *self = Self::new(self.members);
-    }
-}
-
-/// A frame with a datagram.
-pub(super) fn build(from: SocketAddr, to: SocketAddr, datagram: &[u8]) -> Frame {
-    frame::build([MAC; 2], from, to, datagram, Checksum::Full).into()
-}
 
 impl World {
     /// A frame leaves a machine. `unpromised`: if it is an ack, what it says has yet to be checked.
@@ -227,9 +189,7 @@ impl World {
                 continue;
             }
             if self.weather.clone_fails.hit(&mut self.rng) {
-                self.trace.line(self.now, |line| {
-                    line.push_str(&format!("r{node} clone for r{peer} fails, op {op}"));
-                });
+                trace!(self, "r{node} clone for r{peer} fails, op {op}");
                 if prepare {
                     self.nodes[node].miss(op, view, peer);
                 }
@@ -254,11 +214,6 @@ fn forge_header(header: &mut Header, rng: &mut fastrand::Rng, members: usize) {
             _ => header.round_tag = 1.into(),
         }
     }
-}
-
-/// The datagram in a frame of this simulation: Ethernet, IPv4 without options, UDP.
-pub(super) fn datagram(frame: &[u8]) -> Option<&[u8]> {
-    frame.get(42..)
 }
 
 fn destination(frame: &[u8]) -> Option<SocketAddr> {

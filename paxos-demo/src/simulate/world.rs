@@ -1,24 +1,23 @@
 //! Everything that is simulated, and the one queue that orders it.
 
-use std::cmp::Ordering;
-use std::collections::{BTreeMap, BinaryHeap, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU64, Ordering as Memory};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use electrode::abi::Verdict;
+use electrode::types::ReplicaId;
 use fastrand::Rng;
 
+use super::bytecode::Programs;
 use super::check::{Checker, Violation};
 use super::clients::Clients;
+use super::frame::Frame;
+use super::links::{Links, Recordings};
 use super::machine::Machine;
-use super::recordings::Recordings;
-use super::story::Stage;
+use super::stage::Stage;
 use super::trace::Trace;
-use super::votes::Wish;
 use super::weather::Weather;
-use super::whole::Programs;
-use super::wire::Links;
 use electrode_replica::core::plant::Plants;
 use electrode_replica::node::config::ClusterConfig;
 
@@ -29,9 +28,6 @@ pub(super) type Shared = Arc<Mutex<World>>;
 pub(super) fn lock(shared: &Shared) -> MutexGuard<'_, World> {
     shared.lock().unwrap_or_else(PoisonError::into_inner)
 }
-
-/// A frame on its way.
-pub(super) type Frame = Arc<[u8]>;
 
 /// Something that happens at its time.
 #[derive(Clone, Debug)]
@@ -94,28 +90,12 @@ impl Fault {
     ];
 }
 
-struct Entry {
-    at: u64,
-    sequence: u64,
-    what: Happening,
-}
-
-impl PartialEq for Entry {
-    fn eq(&self, other: &Self) -> bool {
-        self.sequence == other.sequence
-    }
-}
-impl Eq for Entry {}
-impl PartialOrd for Entry {
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
-}
-impl Ord for Entry {
-    /// Earliest first: the heap gives its greatest.
-    fn cmp(&self, other: &Self) -> Ordering {
-        (other.at, other.sequence).cmp(&(self.at, self.sequence))
-    }
+/// What somebody asks for, again and again.
+#[derive(Copy, Clone, Debug)]
+pub(super) struct Wish {
+    pub member: ReplicaId,
+    pub votes: bool,
+    pub until: u64,
 }
 
 /// All of it.
@@ -128,7 +108,8 @@ pub(super) struct World {
     pub plants: Plants,
     pub programs: Programs,
     pub config: ClusterConfig,
-    queue: BinaryHeap<Entry>,
+    /// Ordered by time, then by sequence number.
+    queue: BTreeMap<(u64, u64), Happening>,
     sequence: u64,
     pub nodes: Vec<Machine>,
     pub links: Links,
@@ -145,6 +126,8 @@ pub(super) struct World {
     pub trace: Trace,
     /// Processes that are interrupted right now.
     pub interrupted: u32,
+    /// The event loop, which an interrupted process re-enters until the given time.
+    pub event_loop: fn(&Shared, u64),
     /// Which step of changing its keys the group is at, and when the next one may begin.
     pub key_step: u32,
     pub keys_change_at: u64,
@@ -163,6 +146,7 @@ impl World {
         programs: Programs,
         config: ClusterConfig,
         trace: Trace,
+        event_loop: fn(&Shared, u64),
     ) -> Self {
         let nodes = (0..weather.members).map(|id| Machine::new(id, &config, &weather)).collect();
         let clients = Clients::new(&weather, &config, &mut rng);
@@ -179,7 +163,7 @@ impl World {
             plants,
             programs,
             config,
-            queue: BinaryHeap::new(),
+            queue: BTreeMap::new(),
             sequence: 0,
             nodes,
             seen: VecDeque::new(),
@@ -187,6 +171,7 @@ impl World {
             clients,
             trace,
             interrupted: 0,
+            event_loop,
             key_step: 0,
             keys_change_at: 0,
             wish: None,
@@ -204,23 +189,20 @@ impl World {
     pub(super) fn set_now(&mut self, now: u64) {
         if now > self.now {
             self.now = now;
-            self.clock.store(now, Memory::Relaxed);
+            self.clock.store(now, Ordering::Relaxed);
         }
     }
 
     pub(super) fn plan(&mut self, at: u64, what: Happening) {
         self.sequence += 1;
-        self.queue.push(Entry { at: at.max(self.now), sequence: self.sequence, what });
+        self.queue.insert((at.max(self.now), self.sequence), what);
     }
 
     /// The next thing that happens up to `until`; time goes there.
     pub(super) fn next(&mut self, until: u64) -> Option<Happening> {
-        if self.queue.peek()?.at > until {
-            return None;
-        }
-        let entry = self.queue.pop()?;
-        self.set_now(entry.at);
-        Some(entry.what)
+        let ((at, _), what) = self.queue.first_entry().filter(|next| next.key().0 <= until)?.remove_entry();
+        self.set_now(at);
+        Some(what)
     }
 
     /// A time in the future, exponentially distributed around `mean`.
@@ -239,7 +221,7 @@ impl World {
         if let Err(violation) = violation
             && self.violation.is_none()
         {
-            self.trace.line(self.now, |line| line.push_str(&format!("VIOLATION {violation}")));
+            trace!(self, "VIOLATION {violation}");
             self.violation = Some(violation);
         }
     }

@@ -89,7 +89,7 @@ impl Promise {
 
     /// What a frame acknowledges, if it does.
     pub(super) fn in_ack(frame: &[u8]) -> Option<Self> {
-        let (header, _) = wire::parse(super::wire::datagram(frame)?).ok()?;
+        let (header, _) = wire::parse(super::frame::datagram(frame)?).ok()?;
         (header.kind() == Some(Kind::PrepareOk)).then_some(Self {
             view: header.view(),
             op: header.last(),

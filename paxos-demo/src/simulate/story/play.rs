@@ -4,17 +4,19 @@ use std::sync::{Arc, Mutex};
 
 use fastrand::Rng;
 
-use super::script::{Command, Expect, Line, Role, What};
-use super::{Spoiled, Stage, Story, Told};
+use super::script::{Command, Expect, Line, Role};
+use super::{Spoiled, Story, Told};
+use crate::simulate::bytecode::Programs;
 use crate::simulate::check::Checker;
 use crate::simulate::check::replay::Replay;
 use crate::simulate::disk::Disk;
 use crate::simulate::machine::{Copied, Fate, Machine, Process};
+use crate::simulate::panics::quietly;
 use crate::simulate::pump::pump;
-use crate::simulate::run::{cluster_config, quietly};
+use crate::simulate::run::cluster_config;
+use crate::simulate::stage::{Stage, What};
 use crate::simulate::trace::Trace;
 use crate::simulate::weather::{MS, Odds, Times, US, Weather};
-use crate::simulate::whole::Programs;
 use crate::simulate::world::{Happening, Shared, World, lock};
 use electrode_replica::core::plant::Plants;
 use electrode_replica::core::status::{RoleName, Status};
@@ -63,7 +65,7 @@ pub(super) fn tell(story: &Story, seed: u64, plants: Plants) -> Told {
     let weather = still(&mut rng, story);
     let config = cluster_config(&weather);
     let stage = Stage::new(&config, story.keys);
-    let mut world = World::new(rng, weather, plants, Programs::Stepped, config, Trace::new(true));
+    let mut world = World::new(rng, weather, plants, Programs::Stepped, config, Trace::new(true), pump);
     world.stage = Some(stage);
     for node in 0..world.nodes.len() {
         world.plan(0, Happening::Start { node });
@@ -90,8 +92,7 @@ impl Teller {
             self.line = line.number;
             {
                 let mut world = lock(&self.shared);
-                let now = world.now;
-                world.trace.line(now, |text| text.push_str(&format!("=== {}: {}", line.number, line.text)));
+                trace!(world, "=== {}: {}", line.number, line.text);
             }
             let done = self.carry_out(&line.command);
             self.holds()?;

@@ -1,6 +1,7 @@
 //! The words of a story. `tests/scripts/README.md` is their reference.
 
 use super::{Story, StoryError};
+use crate::simulate::stage::{Link, What};
 use electrode_replica::core::plant::Plant;
 
 /// Kinds of packets that a story may speak of: those of the wire, and the messages between replicas.
@@ -35,20 +36,6 @@ pub(super) struct Line {
     pub number: usize,
     pub text: String,
     pub command: Command,
-}
-
-/// Links between replicas; `None`: any.
-#[derive(Copy, Clone, Debug, PartialEq, Eq)]
-pub(super) struct Link {
-    pub from: Option<usize>,
-    pub to: Option<usize>,
-}
-
-/// Packets on a link: of a kind, carrying a request; `None`: any.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct What {
-    pub kind: Option<&'static str>,
-    pub request: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

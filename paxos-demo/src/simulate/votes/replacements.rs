@@ -6,12 +6,13 @@ use electrode::types::ReplicaId;
 use electrode_testkit::by_tier;
 use fastrand::Rng;
 
+use crate::simulate::bytecode::Programs;
 use crate::simulate::machine::{Fate, Process};
+use crate::simulate::panics::quietly;
 use crate::simulate::pump::pump;
-use crate::simulate::run::{cluster_config, quietly};
+use crate::simulate::run::cluster_config;
 use crate::simulate::trace::Trace;
 use crate::simulate::weather::{MS, US, Weather};
-use crate::simulate::whole::Programs;
 use crate::simulate::world::{Happening, Shared, World, lock};
 use electrode_replica::core::plant::Plants;
 
@@ -50,7 +51,7 @@ impl Series {
         };
         let config = cluster_config(&faults);
         let mut world =
-            World::new(rng, faults.clone(), Plants::NONE, Programs::Stepped, config, Trace::new(false));
+            World::new(rng, faults.clone(), Plants::NONE, Programs::Stepped, config, Trace::new(false), pump);
         world.weather.calm();
         (0..VOTERS).for_each(|node| world.plan(0, Happening::Start { node }));
         world.plan(MS, Happening::ClientTimer { client: 0 });

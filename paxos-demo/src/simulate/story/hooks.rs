@@ -2,181 +2,24 @@
 
 use std::net::SocketAddr;
 
-use electrode::abi::{Header, Kind};
 use electrode::model::{Run, frame};
 use electrode::types::ReplicaId;
 use electrode::wire;
 use zerocopy::IntoBytes;
 
 use super::super::check::replay::Answer;
+use super::super::frame::{Frame, build, datagram};
+use super::super::stage::{Asked, Link, Packed, Rule, Stage, Stall, What, header};
 use super::super::weather::US;
-use super::super::wire::{build, datagram};
-use super::super::world::{Frame, Happening, World};
-use super::script::{Link, What};
+use super::super::world::{Happening, World};
 use crate::store::Command;
-use crate::store::session::Group;
-use electrode_replica::node::config::ClusterConfig;
-use electrode_replica::wire::codec;
-use electrode_replica::wire::message::{ClientRequest, Packet, ReplyStatus};
+use electrode_replica::wire::message::{ClientRequest, ReplyStatus};
 
 /// How long a packet travels. All the same, so that none overtakes another unless it is held back.
 const TRAVEL_NS: u64 = 50 * US;
 /// Where forged packets come from.
 const STRANGER: SocketAddr =
     SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 9, 9)), 7000);
-
-/// What becomes of packets that match.
-struct Rule {
-    from: usize,
-    to: usize,
-    what: What,
-    /// Kept back; otherwise lost.
-    hold: bool,
-}
-
-/// A packet that was seen on a link.
-#[derive(Clone)]
-struct Packed {
-    from: usize,
-    to: usize,
-    at: u64,
-    /// Lives of sender and receiver then.
-    lives: [u32; 2],
-    frame: Frame,
-}
-
-/// A client with its only request.
-struct Asked {
-    name: String,
-    addr: SocketAddr,
-    client: u64,
-    command: Vec<u8>,
-    answered: bool,
-}
-
-/// A program that shall stop, or has.
-struct Stall {
-    what: What,
-    step: String,
-    stopped: bool,
-}
-
-/// The state of a story in the world.
-pub(in super::super) struct Stage {
-    group: Group,
-    rules: Vec<Rule>,
-    held: Vec<Packed>,
-    seen: Vec<Packed>,
-    asked: Vec<Asked>,
-    /// By replica.
-    stalls: Vec<Vec<Stall>>,
-    /// Sockets without room.
-    pub full: Vec<bool>,
-}
-
-impl Stage {
-    pub(super) fn new(config: &ClusterConfig, keys: bool) -> Self {
-        let members = config.replicas.len();
-        Self {
-            group: Group::new(config).with_keys(config, keys),
-            rules: Vec::new(),
-            held: Vec::new(),
-            seen: Vec::new(),
-            asked: Vec::new(),
-            stalls: (0..members).map(|_| Vec::new()).collect(),
-            full: vec![false; members],
-        }
-    }
-
-    fn asked(&self, name: &str) -> &Asked {
-        self.asked.iter().find(|asked| asked.name == name).expect("the script knows its requests")
-    }
-
-    /// Session of a request.
-    pub(super) fn client(&self, name: &str) -> u64 {
-        self.asked(name).client
-    }
-
-    pub(super) fn is_answered(&self, name: &str) -> bool {
-        self.asked(name).answered
-    }
-
-    /// What stands in every packet that carries this request.
-    fn mark(name: &str) -> Vec<u8> {
-        format!("<story {name}>").into_bytes()
-    }
-
-    /// Whether a frame on this link is one of these.
-    fn is(&self, what: &What, frame: &[u8]) -> bool {
-        what.kind.is_none_or(|kind| kind_of(frame).as_deref() == Some(kind))
-            && what.request.as_deref().is_none_or(|name| self.carries(frame, name))
-    }
-
-    /// Whether a packet carries a request, or is the answer to one that did.
-    fn carries(&self, frame: &[u8], name: &str) -> bool {
-        let mark = Self::mark(name);
-        if frame.windows(mark.len()).any(|bytes| bytes == mark) {
-            return true;
-        }
-        let Some(ack) = header(frame).filter(|header| header.kind() == Some(Kind::PrepareOk)) else {
-            return false;
-        };
-        self.seen.iter().any(|seen| {
-            let prepare = header(&seen.frame).filter(|header| header.kind() == Some(Kind::Prepare));
-            prepare.is_some_and(|prepare| (prepare.view(), prepare.last()) == (ack.view(), ack.last()))
-                && seen.frame.windows(mark.len()).any(|bytes| bytes == mark)
-        })
-    }
-
-    fn last_seen(&self, from: usize, to: usize, what: &What) -> Option<&Packed> {
-        self.seen.iter().rfind(|seen| (seen.from, seen.to) == (from, to) && self.is(what, &seen.frame))
-    }
-
-    pub(super) fn rule(&mut self, link: Link, what: &What, hold: bool) {
-        let members = self.full.len();
-        for from in (0..members).filter(|from| link.from.is_none_or(|only| only == *from)) {
-            for to in (0..members).filter(|to| *to != from && link.to.is_none_or(|only| only == *to)) {
-                self.rules.push(Rule { from, to, what: what.clone(), hold });
-            }
-        }
-    }
-}
-
-impl What {
-    /// Any packet.
-    pub(super) const ANY: Self = Self { kind: None, request: None };
-
-    /// Whether all that is `other` is this, too.
-    fn covers(&self, other: &Self) -> bool {
-        (self.kind.is_none() || self.kind == other.kind)
-            && (self.request.is_none() || self.request == other.request)
-    }
-}
-
-impl Link {
-    fn has(self, from: usize, to: usize) -> bool {
-        self.from.is_none_or(|only| only == from) && self.to.is_none_or(|only| only == to)
-    }
-}
-
-fn header(frame: &[u8]) -> Option<Header> {
-    wire::parse(datagram(frame)?).ok().map(|(header, _)| *header)
-}
-
-/// The kind of a packet, as stories call it.
-fn kind_of(frame: &[u8]) -> Option<String> {
-    let (header, body) = wire::parse(datagram(frame)?).ok()?;
-    Some(match header.kind()? {
-        Kind::Message => match Packet::parse(body).ok()? {
-            Packet::Peer(bytes) => {
-                let text = format!("{:?}", codec::decode(bytes).ok()?);
-                text.split(|c: char| !c.is_alphanumeric()).next()?.to_owned()
-            }
-            _ => return None,
-        },
-        kind => format!("{kind:?}"),
-    })
-}
 
 impl World {
     pub(super) fn stage(&mut self) -> &mut Stage {
@@ -349,8 +192,7 @@ impl World {
             }
         }
         self.nodes[node].cpus[cpu].planned = true;
-        let now = self.now;
-        self.trace.line(now, |line| line.push_str(&format!("r{node} cpu{cpu} is stopped before {step}")));
+        trace!(self, "r{node} cpu{cpu} is stopped before {step}");
         self.stage().stalls[node][index].stopped = true;
         true
     }
