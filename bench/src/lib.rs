@@ -35,6 +35,7 @@ pub mod peers;
 pub mod programs;
 pub mod run_stats;
 pub mod transactions;
+pub mod versus;
 pub mod visits;
 pub use comparison::{Comparison, Effort};
 pub use group::{Group, GroupConfig};

@@ -23,14 +23,12 @@ use clap::ValueEnum;
 use electrode_replica::node::config::MTU_DEFAULT;
 use paxos_demo::bench::run::RunSpec;
 use paxos_demo::cli::{BackendChoice, HookChoice};
-use paxos_demo::config::{Batching, Durability, LOG_SLOTS_DEFAULT, OffloadChoice};
-use paxos_demo::report::{Batch, Host, Latency, Run, Setting, jumbo};
+use paxos_demo::config::{Batching, OffloadChoice};
+use paxos_demo::report::{Batch, Latency, Run, Setting, jumbo};
 use serde::Serialize;
 
-use self::ratio::Ratio;
-
-/// Version of the report's schema.
-pub const SCHEMA: u32 = 1;
+/// `--json`.
+pub type PeersReport = crate::versus::Report<PeerRun, ratio::Ratio>;
 
 /// What is compared.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Hash, ValueEnum, Serialize)]
@@ -93,21 +91,12 @@ impl System {
             },
             setting: Setting {
                 reads: shape.reads,
-                no_leases: false,
-                no_kernel_reads: false,
-                two_threads: false,
-                apart: false,
-                generators: None,
                 replicas: shape.replicas,
                 clients: shape.clients,
-                rate_rps: None,
                 payload_bytes: shape.payload_bytes,
                 batch: self.batch(shape.batch),
-                durability: Durability::Memory,
-                authentication: false,
-                log_slots: LOG_SLOTS_DEFAULT,
                 mtu: jumbo(shape.mtu),
-                keys: None,
+                ..Setting::default()
             },
             offloads: OffloadChoice::ALL,
             hook: HookChoice::Auto,
@@ -209,21 +198,6 @@ pub struct Checked {
     pub problems: Vec<String>,
 }
 
-/// `--json`.
-#[derive(Clone, Debug, Serialize)]
-pub struct PeersReport {
-    /// [`SCHEMA`].
-    pub schema: u32,
-    /// Where it was measured.
-    pub host: Host,
-    /// What a reader of the figures must know.
-    pub notes: Vec<String>,
-    /// Every run, in the order in which they ran.
-    pub runs: Vec<PeerRun>,
-    /// Over the runs.
-    pub ratios: Vec<Ratio>,
-}
-
 /// What a reader must know of a system that is not ours.
 pub fn note(system: System) -> Option<&'static str> {
     match system {
@@ -250,16 +224,10 @@ pub fn note(system: System) -> Option<&'static str> {
     }
 }
 
-/// The systems in the order of this repeat: nobody is always first on a machine that has just rested.
-pub fn turned(systems: &[System], repeat: usize) -> Vec<System> {
-    let mut order = systems.to_vec();
-    order.rotate_left(repeat % systems.len().max(1));
-    order
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::versus::turned;
 
     #[test]
     fn everybody_is_first_once() {
@@ -267,7 +235,7 @@ mod tests {
         let first: Vec<_> = (0..4).map(|repeat| turned(&systems, repeat)[0]).collect();
         assert_eq!(first, [System::Ebpf, System::Udp, System::Etcd, System::Ebpf]);
         assert!((0..4).all(|repeat| turned(&systems, repeat).len() == 3));
-        assert_eq!(turned(&[], 3), []);
+        assert_eq!(turned::<System>(&[], 3), []);
     }
 
     #[test]

@@ -7,6 +7,7 @@
 use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 
+pub use electrode::Direction;
 use electrode::Interface;
 use electrode::fabric::Host;
 
@@ -22,15 +23,6 @@ impl RunStats {
         let fd = unsafe { libbpf_sys::bpf_enable_stats(libbpf_sys::BPF_STATS_RUN_TIME) };
         Ok(Self { _on: owned(fd)? })
     }
-}
-
-/// Which of a host's programs.
-#[derive(Copy, Clone, Debug, PartialEq, Eq)]
-pub enum Direction {
-    /// At TC ingress.
-    Ingress,
-    /// At TC egress.
-    Egress,
 }
 
 /// A program at its hook.

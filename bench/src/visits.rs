@@ -218,10 +218,3 @@ pub fn measure(spec: &Spec, stop: &Stop) -> Result<Measured, VisitsError> {
     runtime.shutdown_timeout(END_TIMEOUT);
     measured
 }
-
-/// The systems in the order of this repeat: nobody is always first on a machine that has just rested.
-pub fn turned(systems: &[System], repeat: usize) -> Vec<System> {
-    let mut order = systems.to_vec();
-    order.rotate_left(repeat % systems.len().max(1));
-    order
-}

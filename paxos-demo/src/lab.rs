@@ -11,6 +11,7 @@ pub mod measure;
 pub mod regroup;
 pub mod rejoin;
 pub mod report;
+mod runner;
 pub mod soak;
 
 pub use electrode_store::workload;

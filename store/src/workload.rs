@@ -106,6 +106,11 @@ pub struct Outcome {
 }
 
 impl Outcome {
+    /// Requests per second in the measured window.
+    pub fn rate(&self) -> f64 {
+        if self.seconds > 0.0 { self.requests as f64 / self.seconds } else { 0.0 }
+    }
+
     /// What two generators found in the same window. No percentile of single seconds follows from theirs.
     pub fn join(mut self, other: Self) -> Self {
         self.requests += other.requests;

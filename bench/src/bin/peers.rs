@@ -3,12 +3,12 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use bench::peers::{self, PeerRun, PeersReport, SCHEMA, Shape, System, ratio, table};
+use bench::peers::{self, PeerRun, PeersReport, Shape, System, ratio, table};
+use bench::versus;
 use clap::Parser;
 use paxos_demo::bench::progress::Progress;
 use paxos_demo::bench::run::{self, Measured};
 use paxos_demo::bench::table::one_line;
-use paxos_demo::cli::{EXIT_DONE, EXIT_FAILED};
 use paxos_demo::report::{Batch, jumbo};
 use paxos_demo::stop::Stop;
 
@@ -91,7 +91,7 @@ fn compare(args: &Args) -> Result<u8, Error> {
                 batch: args.batch,
                 mtu: args.mtu,
             };
-            for system in peers::turned(&systems, repeat) {
+            for system in versus::turned(&systems, repeat) {
                 progress.begin(&format!("{}, clients: {clients}", system.as_str()));
                 let problems = if system == System::Etcd {
                     let (run, outcome) = etcd(&shape, repeat, &stop)?;
@@ -116,20 +116,9 @@ fn compare(args: &Args) -> Result<u8, Error> {
     progress.finish();
     let host = paxos_demo::bench::report(&ours).host;
     let ratios = ratio::ratios(&runs);
-    let report = PeersReport { schema: SCHEMA, host, notes, runs, ratios };
-    println!("{}", table::comparison(&report));
-    report.notes.iter().for_each(|note| println!("{note}"));
-    if let Some(path) = &args.json {
-        std::fs::write(path, serde_json::to_string_pretty(&report)? + "\n")
-            .map_err(|error| format!("cannot write {}: {error}", path.display()))?;
-    }
-    let errors: u64 = report.runs.iter().map(|run| run.errors).sum();
-    if errors > 0 {
-        eprintln!("error: {errors} of {checked} responses were wrong or missing (see above)");
-        return Ok(EXIT_FAILED);
-    }
-    println!("All {checked} responses were correct.");
-    Ok(EXIT_DONE)
+    let report = PeersReport { schema: versus::SCHEMA, host, notes, runs, ratios };
+    let errors = report.runs.iter().map(|run| run.errors).sum();
+    Ok(report.publish(&table::comparison(&report), args.json.as_deref(), errors, checked)?)
 }
 
 /// A program that was built beside this one.

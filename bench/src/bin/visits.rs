@@ -3,12 +3,12 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use bench::versus;
 use bench::visits::report::{Report, Run};
 use bench::visits::{self, Place, Spec, System};
 use clap::Parser;
 use paxos_demo::bench::progress::Progress;
 use paxos_demo::bench::table::{grouped, short};
-use paxos_demo::cli::{EXIT_DONE, EXIT_FAILED};
 use paxos_demo::measure;
 use paxos_demo::report::Host;
 use paxos_demo::stop::Stop;
@@ -74,7 +74,7 @@ fn compare(args: &Args) -> Result<u8, Box<dyn std::error::Error>> {
     let (mut runs, mut answers): (Vec<Run>, u64) = (Vec::new(), 0);
     for repeat in 0..usize::from(args.repeat) {
         for writers in &args.writers {
-            for system in visits::turned(&systems, repeat) {
+            for system in versus::turned(&systems, repeat) {
                 progress.begin(&format!("{}, writers: {writers}", system.as_str()));
                 let (members, writers) = (args.members.into(), (*writers).into());
                 let spec = Spec { system, members, writers, at: args.at, seconds: args.seconds, repeat };
@@ -96,19 +96,8 @@ fn compare(args: &Args) -> Result<u8, Box<dyn std::error::Error>> {
         commit: paxos_demo::bench::commit(),
     };
     let report = Report::new(host, notes, runs);
-    println!("{}", report.table());
-    report.notes.iter().for_each(|note| println!("{note}"));
-    if let Some(path) = &args.json {
-        std::fs::write(path, serde_json::to_string_pretty(&report)? + "\n")
-            .map_err(|error| format!("cannot write {}: {error}", path.display()))?;
-    }
-    let errors: u64 = report.runs.iter().map(|run| run.errors).sum();
-    if errors > 0 {
-        eprintln!("error: {errors} errors in {answers} responses (see above)");
-        return Ok(EXIT_FAILED);
-    }
-    println!("All {answers} responses were correct.");
-    Ok(EXIT_DONE)
+    let errors = report.runs.iter().map(|run| run.errors).sum();
+    Ok(report.publish(&report.table(), args.json.as_deref(), errors, answers)?)
 }
 
 fn one_line(run: &Run) -> String {

@@ -4,6 +4,14 @@ use paxos_demo::report::{Pairs, Repeat};
 use serde::Serialize;
 
 use super::{PeerRun, System};
+use crate::versus::{Metrics, Ratios};
+
+pub(super) const METRICS: Metrics<PeerRun> = [
+    |run| run.throughput_rps,
+    |run| run.latency_us.p50,
+    |run| run.latency_us.p99,
+    |run| run.cpu_us_per_request,
+];
 
 /// eBPF over another system, with so many clients.
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -12,18 +20,9 @@ pub struct Ratio {
     pub to: System,
     /// Closed-loop clients.
     pub clients: usize,
-    /// Repeats that have both.
-    pub pairs: usize,
-    /// Median ratio of requests a second; above 1 is better for eBPF.
-    pub throughput: f64,
-    /// Its quartiles.
-    pub throughput_quartiles: [f64; 2],
-    /// Median ratio of the median latencies; below 1 is better for eBPF.
-    pub p50: f64,
-    /// Median ratio of the 99th percentiles.
-    pub p99: f64,
-    /// Median ratio of CPU a request.
-    pub cpu: f64,
+    /// The ratios.
+    #[serde(flatten)]
+    pub ratios: Ratios,
 }
 
 /// Of all systems and numbers of clients, in the order of first appearance. A run without a single answer has no
@@ -41,16 +40,7 @@ pub fn ratios(runs: &[PeerRun]) -> Vec<Ratio> {
 fn ratio(runs: &[PeerRun], to: System, clients: usize) -> Option<Ratio> {
     let of = |system| runs.iter().filter(move |run| run.system == system && run.clients == clients);
     let pairs = Pairs::of(of(System::Ebpf), of(to));
-    Some(Ratio {
-        to,
-        clients,
-        pairs: pairs.count(),
-        throughput: pairs.median(|run| run.throughput_rps)?,
-        throughput_quartiles: pairs.quartiles(|run| run.throughput_rps)?,
-        p50: pairs.median(|run| run.latency_us.p50)?,
-        p99: pairs.median(|run| run.latency_us.p99)?,
-        cpu: pairs.median(|run| run.cpu_us_per_request)?,
-    })
+    Some(Ratio { to, clients, ratios: Ratios::of(&pairs, METRICS)? })
 }
 
 impl Repeat for PeerRun {
@@ -106,8 +96,10 @@ pub(super) mod tests {
                 ));
             }
         }
-        let found: Vec<_> =
-            ratios(&runs).iter().map(|r| (r.to, r.clients, r.pairs, r.throughput, r.p50, r.cpu)).collect();
+        let found: Vec<_> = ratios(&runs)
+            .iter()
+            .map(|r| (r.to, r.clients, r.ratios.pairs, r.ratios.throughput, r.ratios.p50, r.ratios.cpu))
+            .collect();
         let to = System::Omnipaxos;
         assert_eq!(found, [(to, 1, 3, 2.0, 0.5, 0.5), (to, 16, 3, 4.0, 0.25, 0.25)]);
     }
@@ -124,7 +116,7 @@ pub(super) mod tests {
         ];
         let ratios = ratios(&runs);
         assert_eq!(ratios.len(), 1, "etcd ran with other clients");
-        assert_eq!((ratios[0].pairs, ratios[0].throughput), (1, 3.0));
-        assert_eq!(ratios[0].throughput_quartiles, [3.0, 3.0]);
+        assert_eq!((ratios[0].ratios.pairs, ratios[0].ratios.throughput), (1, 3.0));
+        assert_eq!(ratios[0].ratios.throughput_quartiles, [3.0, 3.0]);
     }
 }

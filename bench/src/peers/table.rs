@@ -1,61 +1,26 @@
 //! The comparison as a table for people.
 
 use comfy_table::Table;
-use paxos_demo::bench::table::{grouped, short, table};
-use paxos_demo::report::median;
+use paxos_demo::bench::table::table;
 
+use super::ratio::METRICS;
 use super::{PeerRun, PeersReport, System};
+use crate::versus::{RATIO_COLUMNS, cells};
 
 /// One row for each number of clients and system: medians over the repeats, and eBPF over each.
 pub fn comparison(report: &PeersReport) -> Table {
-    let header = [
-        "clients",
-        "system",
-        "batch",
-        "requests/s",
-        "p50 us",
-        "p99 us",
-        "CPU us/req",
-        "ebpf / system",
-        "quartiles",
-        "p50 x",
-        "p99 x",
-        "CPU ratio",
-    ];
-    let mut groups: Vec<(usize, System)> = Vec::new();
-    for run in &report.runs {
-        if !groups.contains(&(run.clients, run.system)) {
-            groups.push((run.clients, run.system));
-        }
-    }
+    let header = ["clients", "system", "batch", "requests/s", "p50 us", "p99 us", "CPU us/req"];
+    let mut groups: Vec<_> = report.runs.iter().map(|run| (run.clients, run.system)).collect();
     groups.sort_by_key(|(clients, system)| (*clients, *system as u8));
+    groups.dedup();
     let row = |(clients, system): (usize, System)| {
         let runs: Vec<&PeerRun> =
             report.runs.iter().filter(|run| run.clients == clients && run.system == system).collect();
-        let text = |value: fn(&PeerRun) -> f64, write: fn(f64) -> String| {
-            median(&runs.iter().map(|run| value(run)).collect::<Vec<_>>()).map_or("-".to_owned(), write)
-        };
         let ratio = report.ratios.iter().find(|ratio| ratio.clients == clients && ratio.to == system);
-        let times = |value: Option<f64>| value.map_or(String::new(), |value| format!("{value:.2}"));
-        vec![
-            clients.to_string(),
-            system.as_str().to_owned(),
-            runs[0].batch.to_string(),
-            text(|run| run.throughput_rps, grouped),
-            text(|run| run.latency_us.p50, short),
-            text(|run| run.latency_us.p99, short),
-            text(|run| run.cpu_us_per_request, short),
-            times(ratio.map(|ratio| ratio.throughput)),
-            ratio.map_or(String::new(), |ratio| {
-                let [low, high] = ratio.throughput_quartiles;
-                format!("{low:.2}-{high:.2}")
-            }),
-            times(ratio.map(|ratio| ratio.p50)),
-            times(ratio.map(|ratio| ratio.p99)),
-            times(ratio.map(|ratio| ratio.cpu)),
-        ]
+        let labels = [clients.to_string(), system.as_str().to_owned(), runs[0].batch.to_string()];
+        labels.into_iter().chain(cells(&runs, METRICS, ratio.map(|ratio| &ratio.ratios))).collect()
     };
-    table(header, 3, groups.into_iter().map(row).collect())
+    table(header.into_iter().chain(RATIO_COLUMNS), 3, groups.into_iter().map(row).collect())
 }
 
 #[cfg(test)]
@@ -79,7 +44,7 @@ mod tests {
             commit: String::new(),
         };
         let ratios = ratios(&runs);
-        let report = PeersReport { schema: super::super::SCHEMA, host, notes: Vec::new(), runs, ratios };
+        let report = PeersReport { schema: crate::versus::SCHEMA, host, notes: Vec::new(), runs, ratios };
         let text = comparison(&report).to_string();
         let line = |word: &str| text.lines().find(|line| line.contains(word)).unwrap_or_default().to_owned();
         assert!(line("etcd").contains("25.00") && line("etcd").contains("2 000"), "{text}");

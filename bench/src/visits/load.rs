@@ -8,7 +8,7 @@ use paxos_demo::bench::under_load::WARM_UP;
 use paxos_demo::measure::MachineCpu;
 use paxos_demo::report::{Latency, round};
 use paxos_demo::stop::Stop;
-use paxos_demo::workload::{Control, Phase};
+use paxos_demo::workload::{Control, Phase, latencies};
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 
@@ -16,8 +16,6 @@ use super::ledger::{Ledger, PAGES, page};
 use super::report::Run;
 use super::{Measured, Service, Spec, VisitsError};
 
-/// Slowest answer that the histogram tells apart from slower ones.
-const LATENCY_MAX: Duration = Duration::from_secs(60);
 /// How long members that lag may take to have applied everything.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
 const CATCH_UP_GLANCE: Duration = Duration::from_millis(2);
@@ -48,8 +46,7 @@ pub(super) fn run<S: Service>(
     let window = watch(&control, Duration::from_secs_f64(spec.seconds), stop)?;
 
     let mut ledger = Ledger::default();
-    let latency = Histogram::new_with_bounds(1, LATENCY_MAX.as_nanos() as u64, 3);
-    let mut latency = latency.expect("constant bounds are valid");
+    let mut latency = latencies(&[]);
     for writer in runtime.block_on(writers.join_all()) {
         ledger.join(writer.ledger);
         writer.latencies.into_iter().for_each(|latency_ns| latency.saturating_record(latency_ns));

@@ -1,14 +1,19 @@
 //! `--json`, the ratios in it, and the same as a table for people.
 
 use comfy_table::Table;
-use paxos_demo::bench::table::{grouped, short, table};
-use paxos_demo::report::{Host, Latency, Pairs, Repeat, median};
+use paxos_demo::bench::table::table;
+use paxos_demo::report::{Host, Latency, Pairs, Repeat};
 use serde::Serialize;
 
 use super::{Place, System};
+use crate::versus::{self, Metrics, RATIO_COLUMNS, Ratios, SCHEMA, cells};
 
-/// Version of the report's schema.
-pub const SCHEMA: u32 = 1;
+const METRICS: Metrics<Run> = [
+    |run| run.writes_per_second,
+    |run| run.latency_us.p50,
+    |run| run.latency_us.p99,
+    |run| run.cpu_us_per_write,
+];
 
 /// One run of one system.
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -54,34 +59,13 @@ pub struct Ratio {
     pub to: System,
     /// Tasks that wrote.
     pub writers: usize,
-    /// Repeats that have both.
-    pub pairs: usize,
-    /// Of writes a second; above 1 is better for eBPF.
-    pub throughput: f64,
-    /// Its quartiles.
-    pub throughput_quartiles: [f64; 2],
-    /// Of the median latencies; below 1 is better for eBPF.
-    pub p50: f64,
-    /// Of the 99th percentiles.
-    pub p99: f64,
-    /// Of CPU a write.
-    pub cpu: f64,
+    /// The ratios.
+    #[serde(flatten)]
+    pub ratios: Ratios,
 }
 
 /// `--json`.
-#[derive(Clone, Debug, Serialize)]
-pub struct Report {
-    /// [`SCHEMA`].
-    pub schema: u32,
-    /// Where it was measured.
-    pub host: Host,
-    /// What a reader of the figures must know.
-    pub notes: Vec<String>,
-    /// Every run, in the order in which they ran.
-    pub runs: Vec<Run>,
-    /// Over the runs.
-    pub ratios: Vec<Ratio>,
-}
+pub type Report = versus::Report<Run, Ratio>;
 
 impl Report {
     /// A report of these runs.
@@ -93,44 +77,16 @@ impl Report {
 
     /// One row for each number of writers and system: medians over the repeats, and eBPF over each.
     pub fn table(&self) -> Table {
-        let header = [
-            "writers",
-            "system",
-            "writes/s",
-            "p50 us",
-            "p99 us",
-            "CPU us/write",
-            "ebpf / system",
-            "quartiles",
-            "p50 x",
-            "p99 x",
-            "CPU ratio",
-        ];
+        let header = ["writers", "system", "writes/s", "p50 us", "p99 us", "CPU us/write"];
+        let header = header.into_iter().chain(RATIO_COLUMNS);
         table(header, 2, series(&self.runs).into_iter().map(|series| self.row(series)).collect())
     }
 
     fn row(&self, (writers, system): (usize, System)) -> Vec<String> {
-        let of = |value: fn(&Run) -> f64, write: fn(f64) -> String| {
-            let runs = select(&self.runs, system, writers);
-            median(&runs.map(value).collect::<Vec<_>>()).map_or("-".to_owned(), write)
-        };
+        let runs: Vec<_> = select(&self.runs, system, writers).collect();
         let ratio = self.ratios.iter().find(|ratio| (ratio.writers, ratio.to) == (writers, system));
-        let times = |value: fn(&Ratio) -> f64| ratio.map_or(String::new(), |r| format!("{:.2}", value(r)));
-        vec![
-            writers.to_string(),
-            system.as_str().to_owned(),
-            of(|run| run.writes_per_second, grouped),
-            of(|run| run.latency_us.p50, short),
-            of(|run| run.latency_us.p99, short),
-            of(|run| run.cpu_us_per_write, short),
-            times(|ratio| ratio.throughput),
-            ratio.map_or(String::new(), |Ratio { throughput_quartiles: [low, high], .. }| {
-                format!("{low:.2}-{high:.2}")
-            }),
-            times(|ratio| ratio.p50),
-            times(|ratio| ratio.p99),
-            times(|ratio| ratio.cpu),
-        ]
+        let labels = [writers.to_string(), system.as_str().to_owned()];
+        labels.into_iter().chain(cells(&runs, METRICS, ratio.map(|ratio| &ratio.ratios))).collect()
     }
 }
 
@@ -151,16 +107,7 @@ fn ratio(runs: &[Run], to: System, writers: usize) -> Option<Ratio> {
         return None;
     }
     let pairs = Pairs::of(select(runs, System::Ebpf, writers), select(runs, to, writers));
-    Some(Ratio {
-        to,
-        writers,
-        pairs: pairs.count(),
-        throughput: pairs.median(|run| run.writes_per_second)?,
-        throughput_quartiles: pairs.quartiles(|run| run.writes_per_second)?,
-        p50: pairs.median(|run| run.latency_us.p50)?,
-        p99: pairs.median(|run| run.latency_us.p99)?,
-        cpu: pairs.median(|run| run.cpu_us_per_write)?,
-    })
+    Some(Ratio { to, writers, ratios: Ratios::of(&pairs, METRICS)? })
 }
 
 #[cfg(test)]
@@ -202,8 +149,8 @@ mod tests {
         };
         let report = Report::new(host, Vec::new(), runs);
         let [ratio] = &report.ratios[..] else { panic!("{:?}", report.ratios) };
-        assert_eq!((ratio.to, ratio.writers, ratio.pairs), (System::Openraft, 16, 2));
-        assert_eq!((ratio.throughput, ratio.p50, ratio.cpu), (25.0, 0.04, 0.04));
+        assert_eq!((ratio.to, ratio.writers, ratio.ratios.pairs), (System::Openraft, 16, 2));
+        assert_eq!((ratio.ratios.throughput, ratio.ratios.p50, ratio.ratios.cpu), (25.0, 0.04, 0.04));
         let text = report.table().to_string();
         let line = |word: &str| text.lines().find(|line| line.contains(word)).unwrap_or_default().to_owned();
         assert!(line("openraft").contains("25.00") && line("openraft").contains("1 200"), "{text}");

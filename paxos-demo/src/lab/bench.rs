@@ -17,13 +17,14 @@ use std::path::{Path, PathBuf};
 
 use self::progress::Progress;
 use self::run::{Measured, RunSpec};
+pub(super) use self::verdict::results;
 pub use self::verdict::verdict;
 use crate::cli::stop::Stop;
-use crate::cli::{BackendChoice, BenchArgs, EXIT_DONE, EXIT_FAILED, EXIT_USAGE, PlotArgs};
+use crate::cli::{BackendChoice, BenchArgs, EXIT_DONE, EXIT_USAGE, PlotArgs};
 use crate::lab::cluster::ClusterError;
-use crate::lab::cluster::ready::write_atomically;
 use crate::lab::measure;
 use crate::lab::report::{Host, Report};
+use crate::lab::runner::{self, Results};
 use crate::lab::workload::{self, LoadError};
 use crate::store::session::Group;
 use electrode_replica::node::config::ClusterConfig;
@@ -105,6 +106,12 @@ pub enum BenchError {
     },
 }
 
+impl BenchError {
+    pub(super) fn system(action: &'static str) -> impl Fn(io::Error) -> Self {
+        move |source| Self::System { action, source }
+    }
+}
+
 /// Runs the comparison; the exit code tells whether every answer was right.
 pub fn run(args: &BenchArgs, stop: &Stop) -> Result<u8, BenchError> {
     if let Some(reason) = wrong_use(args) {
@@ -112,53 +119,38 @@ pub fn run(args: &BenchArgs, stop: &Stop) -> Result<u8, BenchError> {
         return Ok(EXIT_USAGE);
     }
     let plan = plan::plan(args);
-    let mut progress = Progress::new(plan.len());
-    let measured = match run_all(&plan, stop, &mut progress) {
-        Err(error) => return interrupted(error),
-        Ok(measured) => measured,
-    };
-    progress.finish();
-    let report = report(&measured);
-    println!("{}", table::comparison(&report));
-    if let Some(path) = &args.json {
-        write_json(&report, path)?;
-    }
-    if let Some(directory) = &args.plot {
-        show(&plot::draw(std::slice::from_ref(&report), directory)?);
-    }
-    let code = verdict(&report, &measured);
-    Ok(match args.at_least.and_then(|floor| verdict::below(&report, floor, args.repeat.into())) {
-        Some(text) => {
-            eprintln!("error: {text}");
-            EXIT_FAILED
-        }
-        None => code,
+    runner::run(plan.len(), args.json.as_deref(), |progress| {
+        let measured = run_all(&plan, stop, progress)?;
+        let report = report(&measured);
+        let mut results = results(&report, &measured);
+        results
+            .errors
+            .extend(args.at_least.and_then(|floor| verdict::below(&report, floor, args.repeat.into())));
+        Ok(Results {
+            text: table::comparison(&report).to_string(),
+            plot: args.plot.clone().zip(Some(report)),
+            ..results
+        })
     })
-}
-
-/// Who stops it with a signal learns what is left: nothing.
-pub(crate) fn interrupted(error: BenchError) -> Result<u8, BenchError> {
-    match error {
-        BenchError::Cluster(ClusterError::Interrupted) => {
-            eprintln!("interrupted; all temporary resources were removed");
-            Ok(EXIT_FAILED)
-        }
-        other => Err(other),
-    }
 }
 
 /// Draws reports that were written before.
 pub fn draw(args: &PlotArgs) -> Result<u8, BenchError> {
-    let mut reports = Vec::new();
-    for path in &args.reports {
-        let text = std::fs::read_to_string(path)
-            .map_err(|source| BenchError::Read { path: path.clone(), source })?;
-        reports.push(
-            Report::from_json(&text).map_err(|reason| BenchError::Report { path: path.clone(), reason })?,
-        );
-    }
+    let reports = read_reports(&args.reports, Report::from_json)?;
     show(&plot::draw(&reports, &args.out)?);
     Ok(EXIT_DONE)
+}
+
+pub(super) fn read_reports<R>(
+    paths: &[PathBuf],
+    parse: fn(&str) -> Result<R, String>,
+) -> Result<Vec<R>, BenchError> {
+    let read = |path: &PathBuf| {
+        let text = std::fs::read_to_string(path)
+            .map_err(|source| BenchError::Read { path: path.clone(), source })?;
+        parse(&text).map_err(|reason| BenchError::Report { path: path.clone(), reason })
+    };
+    paths.iter().map(read).collect()
 }
 
 /// Names the files of pictures.
@@ -219,8 +211,7 @@ pub(crate) fn host<'r>(mut runs: impl Iterator<Item = (&'r str, &'r str)> + Clon
 
 /// Writes the report.
 pub fn write_json(report: &Report, path: &Path) -> Result<(), BenchError> {
-    write_atomically(path, report.to_json().trim_end())
-        .map_err(|source| BenchError::Write { path: path.to_owned(), source })
+    runner::write(path, &report.to_json())
 }
 
 /// Names the commit that is measured; `scripts/bench` sets it before it builds.

@@ -228,9 +228,7 @@ impl Cluster {
                     log: self.replicas[silent].as_ref().map_or_else(String::new, ReplicaProcess::log_tail),
                 });
             }
-            if stop.sleep(Duration::from_millis(10)) {
-                return Err(ClusterError::Interrupted);
-            }
+            stop.pause(Duration::from_millis(10))?;
         }
     }
 
@@ -358,6 +356,13 @@ impl Cluster {
     /// What the replicas say of themselves, as far as they answer in time.
     pub fn statuses(&self, timeout: Duration) -> Result<Vec<Option<NodeStatus>>, ClusterError> {
         self.client()?.statuses(timeout).map_err(ClusterError::system("query the status"))
+    }
+}
+
+impl Stop {
+    /// Sleeps, and fails if the user interrupts.
+    pub(super) fn pause(&self, duration: Duration) -> Result<(), ClusterError> {
+        if self.sleep(duration) { Err(ClusterError::Interrupted) } else { Ok(()) }
     }
 }
 

@@ -4,20 +4,21 @@ use std::time::Duration;
 
 use crate::cli::stop::Stop;
 use crate::cli::{BackendChoice, DemoArgs, HookChoice};
-use crate::lab::bench::progress::Progress;
 use crate::lab::bench::run::RunSpec;
 use crate::lab::bench::{self, BenchError, table};
 use crate::lab::cluster::{Cluster, Spec};
 use crate::lab::report::{Batch, Setting};
-use electrode_replica::node::config::{Batching, Durability, LOG_SLOTS_DEFAULT, OffloadChoice};
+use crate::lab::runner::{self, Results};
+use electrode_replica::node::config::{Batching, OffloadChoice};
 
 /// Clients and batching of each block of the table. One request a Prepare is the paper's setting.
 const BLOCKS: [(usize, Batching); 3] = [(16, Batching::One), (16, Batching::Auto), (1, Batching::One)];
-const PAYLOAD_BYTES: usize = 64;
+const CPU_NOTE: &str =
+    "CPU is the whole machine's busy time per request, including clients, softirq and the virtual network.";
 
 /// Runs the demo; the exit code tells whether every answer was right.
 pub fn run(args: &DemoArgs, stop: &Stop) -> Result<u8, BenchError> {
-    show(args, stop).or_else(bench::interrupted)
+    show(args, stop).or_else(runner::interrupted)
 }
 
 fn show(args: &DemoArgs, stop: &Stop) -> Result<u8, BenchError> {
@@ -26,22 +27,11 @@ fn show(args: &DemoArgs, stop: &Stop) -> Result<u8, BenchError> {
         .into_iter()
         .flat_map(|(clients, batching)| {
             let setting = Setting {
-                reads: None,
-                no_leases: false,
-                no_kernel_reads: false,
-                two_threads: false,
-                apart: false,
-                generators: None,
                 replicas: args.replicas,
                 clients,
-                rate_rps: None,
-                payload_bytes: PAYLOAD_BYTES,
                 batch: Batch(batching),
-                durability: Durability::Memory,
                 authentication: args.authenticated,
-                log_slots: LOG_SLOTS_DEFAULT,
-                mtu: None,
-                keys: None,
+                ..Setting::default()
             };
             backends.iter().map(move |&backend| RunSpec {
                 backend,
@@ -54,25 +44,17 @@ fn show(args: &DemoArgs, stop: &Stop) -> Result<u8, BenchError> {
             })
         })
         .collect();
-    let mut progress = Progress::new(plan.len());
-    let measured = bench::run_all(&plan, stop, &mut progress)?;
-    progress.finish();
-
-    let report = bench::report(&measured);
-    println!("{}", table::side_by_side(&report));
-    println!(
-        "CPU is the whole machine's busy time per request, including clients, softirq and the virtual network."
-    );
-    if let Some(path) = &args.json {
-        bench::write_json(&report, path)?;
-    }
-    Ok(bench::verdict(&report, &measured))
+    runner::run(plan.len(), args.json.as_deref(), |progress| {
+        let measured = bench::run_all(&plan, stop, progress)?;
+        let report = bench::report(&measured);
+        let text = format!("{}\n{CPU_NOTE}", table::side_by_side(&report));
+        Ok(Results { text, ..bench::results(&report, &measured) })
+    })
 }
 
 /// Which backends to show; says first what runs where, and why not eBPF where that cannot be.
 fn backends(args: &DemoArgs, stop: &Stop) -> Result<Vec<BackendChoice>, BenchError> {
-    let mut spec = Spec::new(args.replicas)
-        .map_err(|source| BenchError::System { action: "locate this executable", source })?;
+    let mut spec = Spec::new(args.replicas).map_err(BenchError::system("locate this executable"))?;
     spec.backend = args.backend;
     spec.authenticated = args.authenticated;
     println!("Starting {} replicas to detect the available backend ...", args.replicas);

@@ -1,6 +1,5 @@
 //! `paxos-demo failover`: kills the leader again and again, or has it stop, and measures for how long nobody is served.
 
-mod crowd;
 mod probe;
 
 use std::time::{Duration, Instant};
@@ -10,13 +9,15 @@ use comfy_table::presets::UTF8_FULL_CONDENSED;
 use hdrhistogram::Histogram;
 use serde::Serialize;
 
-use self::crowd::Crowd;
 use self::probe::Prober;
+use crate::cli::FailoverArgs;
 use crate::cli::stop::Stop;
-use crate::cli::{EXIT_DONE, EXIT_FAILED, FailoverArgs};
 use crate::lab::bench::BenchError;
-use crate::lab::cluster::ready::write_atomically;
+use crate::lab::bench::progress::Progress;
+use crate::lab::bench::under_load::under_loads;
 use crate::lab::cluster::{Cluster, ClusterError, Spec};
+use crate::lab::runner::{self, Results};
+use crate::lab::workload::Load;
 use electrode_replica::core::status::RoleName;
 use electrode_replica::node::process::NodeStatus;
 
@@ -24,6 +25,8 @@ use electrode_replica::node::process::NodeStatus;
 const PATIENCE: Duration = Duration::from_secs(60);
 /// The group runs undisturbed for so long before the next kill, and up to as long again.
 const CALM: Duration = Duration::from_millis(300);
+/// Requests that the background load can have in flight.
+const SESSIONS: usize = 512;
 
 /// `failover --json`.
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -90,7 +93,11 @@ impl Waits {
 
 /// Runs it and returns the exit code.
 pub fn run(args: &FailoverArgs, stop: &Stop) -> Result<u8, BenchError> {
-    let system = |action: &'static str| move |source| ClusterError::System { action: action.into(), source };
+    runner::run(args.kills as usize, args.json.as_deref(), |progress| measure(args, stop, progress))
+}
+
+fn measure(args: &FailoverArgs, stop: &Stop, progress: &mut Progress) -> Result<Results, BenchError> {
+    let system = ClusterError::system;
     let mut spec = Spec::of(args.replicas, &args.group).map_err(system("locate this executable"))?;
     spec.authenticated = args.authenticated;
     spec.timeouts.leader_timeout_ms = args.leader_timeout_ms;
@@ -101,22 +108,18 @@ pub fn run(args: &FailoverArgs, stop: &Stop) -> Result<u8, BenchError> {
     let longest_us = 2 * PATIENCE.as_micros() as u64;
     let histogram = || Histogram::<u64>::new_with_max(longest_us, 3).expect("three digits are possible");
     let (mut group_us, mut client_us, mut undisturbed_us) = (histogram(), histogram(), histogram());
-    let crowd = args.rate.map(|rate| Crowd::start(&cluster, rate)).transpose()?;
     let mut backend = String::new();
-    for kill in 1..=args.kills {
+    let mut fail_over = |kill: u32, cluster: &mut Cluster, progress: &mut Progress| {
         cluster.await_ready(PATIENCE, stop)?;
-        if stop.sleep(CALM + CALM.mul_f64(fastrand::f64())) {
-            return Err(ClusterError::Interrupted.into());
-        }
-        let leader = leader(&cluster, stop)?;
+        stop.pause(CALM + CALM.mul_f64(fastrand::f64()))?;
+        let leader = leader(cluster, stop)?;
         backend.clone_from(&leader.node.backend);
         let id = leader.replica.id.index();
+        progress.begin(&format!("leader was replica {id}"));
         let killed = Instant::now();
         if args.planned {
             let undisturbed = probes.longest_waits(killed - CALM).0;
             undisturbed_us.saturating_record(undisturbed.as_micros() as u64);
-        }
-        if args.planned {
             cluster.leave(id);
         } else {
             cluster.kill(id).map_err(system("kill the leader"))?;
@@ -135,16 +138,20 @@ pub fn run(args: &FailoverArgs, stop: &Stop) -> Result<u8, BenchError> {
         };
         group_us.saturating_record(group.as_micros() as u64);
         client_us.saturating_record(client.as_micros() as u64);
-        eprintln!(
-            "[{kill}/{}] leader was replica {id}: downtime {group:.0?} for the group, {client:.0?} for a client",
-            args.kills
-        );
-        cluster.restart(id)?;
-    }
-    let crowd = crowd.map(Crowd::end).transpose()?;
-    let errors = crowd.as_ref().map_or(0, |outcome| outcome.errors);
-    for error in crowd.iter().flat_map(|outcome| &outcome.error_samples) {
-        eprintln!("{error}");
+        progress.end(&format!("downtime {group:.0?} for the group, {client:.0?} for a client"));
+        Ok(cluster.restart(id)?)
+    };
+    let load = args.rate.map(|rate| Load { rate: Some(rate.into()), ..Load::closed(SESSIONS, 64) });
+    let ((), mut outcomes) =
+        under_loads(std::slice::from_mut(&mut cluster), load.as_slice(), stop, progress, |watch| {
+            watch.begin(CALM * args.kills);
+            let (clusters, progress) = watch.parts();
+            (1..=args.kills).try_for_each(|kill| fail_over(kill, &mut clusters[0], progress))
+        })?;
+    let background = outcomes.pop();
+    let errors = background.as_ref().map_or(0, |outcome| outcome.errors);
+    for error in background.iter().flat_map(|outcome| &outcome.error_samples) {
+        progress.note(error);
     }
     let report = FailoverReport {
         schema: 1,
@@ -157,19 +164,14 @@ pub fn run(args: &FailoverArgs, stop: &Stop) -> Result<u8, BenchError> {
         kills: args.kills,
         planned: args.planned,
         rate_rps: args.rate.unwrap_or(0),
-        requests: crowd.as_ref().map_or(0, |outcome| outcome.requests),
+        requests: background.as_ref().map_or(0, |outcome| outcome.requests),
         errors,
         leader_timeout_ms: args.leader_timeout_ms,
         undisturbed_ms: args.planned.then(|| Waits::of(&undisturbed_us, args.leader_timeout_ms)),
         group_ms: Waits::of(&group_us, args.leader_timeout_ms),
         client_ms: Waits::of(&client_us, args.leader_timeout_ms),
     };
-    println!("{}", table(&report));
-    if let Some(path) = &args.json {
-        write_atomically(path, &serde_json::to_string_pretty(&report).expect("numbers and strings"))
-            .map_err(|source| BenchError::Write { path: path.clone(), source })?;
-    }
-    Ok(if errors == 0 { EXIT_DONE } else { EXIT_FAILED })
+    Ok(Results::new(table(&report), &report, runner::bad_responses(errors)))
 }
 
 /// Who leads. On a busy machine nobody may for a moment, without any kill.
@@ -181,9 +183,7 @@ fn leader(cluster: &Cluster, stop: &Stop) -> Result<NodeStatus, ClusterError> {
         if let Some(leader) = leaders.max_by_key(|status| status.replica.view) {
             return Ok(leader);
         }
-        if stop.sleep(Duration::from_millis(10)) {
-            return Err(ClusterError::Interrupted);
-        }
+        stop.pause(Duration::from_millis(10))?;
         if since.elapsed() > PATIENCE {
             let source = std::io::ErrorKind::TimedOut.into();
             return Err(ClusterError::System { action: "find the leader".to_owned(), source });

@@ -10,12 +10,12 @@ pub mod run;
 use self::report::GroupsReport;
 use self::run::Spec;
 use crate::cli::stop::Stop;
-use crate::cli::{BackendChoice, EXIT_DONE, EXIT_FAILED, EXIT_USAGE, GroupsArgs};
+use crate::cli::{BackendChoice, EXIT_USAGE, GroupsArgs};
 use crate::lab::bench::plan::distinct;
 use crate::lab::bench::progress::Progress;
 use crate::lab::bench::table::{grouped, short};
 use crate::lab::bench::{self, BenchError};
-use crate::lab::cluster::ready::write_atomically;
+use crate::lab::runner::{self, Results};
 
 /// Runs the comparison; the exit code tells whether every answer was right and no group heard another.
 pub fn run(args: &GroupsArgs, stop: &Stop) -> Result<u8, BenchError> {
@@ -26,14 +26,14 @@ pub fn run(args: &GroupsArgs, stop: &Stop) -> Result<u8, BenchError> {
         return Ok(EXIT_USAGE);
     }
     let plan = plan(args);
-    let mut progress = Progress::new(plan.len());
+    runner::run(plan.len(), args.json.as_deref(), |progress| measure(&plan, stop, progress))
+}
+
+fn measure(plan: &[Spec], stop: &Stop, progress: &mut Progress) -> Result<Results, BenchError> {
     let (mut runs, mut problems, mut places) = (Vec::new(), Vec::new(), Vec::new());
-    for spec in &plan {
+    for spec in plan {
         progress.begin(&spec.to_string());
-        let measured = match run::measure(spec, stop, &mut progress) {
-            Ok(measured) => measured,
-            Err(error) => return bench::interrupted(error),
-        };
+        let measured = run::measure(spec, stop, progress)?;
         places.push((measured.hook, measured.fabric));
         progress.end(&format!(
             "{} requests/s, p50 {} us, p99 {} us, {} us CPU per request",
@@ -45,16 +45,9 @@ pub fn run(args: &GroupsArgs, stop: &Stop) -> Result<u8, BenchError> {
         problems.extend(measured.problems.iter().map(|problem| format!("{spec}: {problem}")));
         runs.push(measured.run);
     }
-    progress.finish();
     let host = bench::host(places.iter().map(|(hook, fabric)| (hook.as_str(), *fabric)));
     let report = GroupsReport::new(host, runs);
-    println!("{}", report.table());
-    if let Some(path) = &args.json {
-        write_atomically(path, &report.to_json())
-            .map_err(|source| BenchError::Write { path: path.clone(), source })?;
-    }
-    problems.iter().for_each(|problem| eprintln!("error: {problem}"));
-    Ok(if problems.is_empty() { EXIT_DONE } else { EXIT_FAILED })
+    Ok(Results::new(report.table().to_string(), &report, problems))
 }
 
 /// All runs, in their order.

@@ -43,18 +43,10 @@ impl<'a> HalfLoad<'a> {
         stop: &'a Stop,
         progress: &'a mut Progress,
     ) -> Result<Self, BenchError> {
-        let load = Load {
-            clients,
-            payload_bytes: 64,
-            rate: None,
-            reads: None,
-            apart: false,
-            together: clients,
-            keys: None,
-        };
+        let load = Load { together: clients, ..Load::closed(clients, 64) };
         let mut half = Self { load, stop, progress };
         let full = half.undisturbed(cluster, length.min(FULL_MAX))?;
-        let rate = Some(full.requests as f64 / full.seconds / 2.0);
+        let rate = Some(full.rate() / 2.0);
         Ok(Self { load: Load { clients: SESSIONS.max(clients), rate, ..load }, ..half })
     }
 

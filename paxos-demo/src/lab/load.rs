@@ -9,17 +9,17 @@ use self::report::{LoadReport, Window, counts};
 use crate::cli::moment::{leader, voters};
 use crate::cli::reach::{self, ReachError};
 use crate::cli::stop::Stop;
-use crate::cli::{BackendChoice, EXIT_DONE, EXIT_FAILED, EXIT_USAGE, LoadArgs};
+use crate::cli::{EXIT_FAILED, EXIT_USAGE, LoadArgs};
 use crate::lab::bench::plan::{distinct, optional, vary};
-use crate::lab::bench::plot::{self, KEEPS_UP};
+use crate::lab::bench::plot::KEEPS_UP;
 use crate::lab::bench::progress::Progress;
 use crate::lab::bench::table::{grouped, short, table};
 use crate::lab::bench::under_load::{GLANCE, WARM_UP};
 use crate::lab::bench::{self, BenchError};
-use crate::lab::cluster::ready::write_atomically;
 use crate::lab::measure::process_cpu;
 use crate::lab::report::{Batch, Latency, Report, Run, Setting, round};
-use crate::lab::workload::{self, Control, Load, LoadError, Phase};
+use crate::lab::runner::Results;
+use crate::lab::workload::{self, Control, LoadError, Phase};
 use crate::store::client::{Client, ClientError, open_socket};
 use crate::store::session::{Group, random_id};
 use crate::store::{Command, Strings};
@@ -68,10 +68,6 @@ pub enum LoadRunError {
     Report(#[from] BenchError),
 }
 
-fn system(action: &'static str) -> impl FnOnce(std::io::Error) -> LoadRunError {
-    move |source| BenchError::System { action, source }.into()
-}
-
 /// Loads a group, or joins what several did; the exit code tells whether all was answered, and right.
 pub fn run(args: &LoadArgs, stop: &Stop) -> Result<u8, LoadRunError> {
     let since_1970 = || SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -94,48 +90,28 @@ pub fn run(args: &LoadArgs, stop: &Stop) -> Result<u8, LoadRunError> {
         eprintln!("interrupted; no report was written");
         return Ok(EXIT_FAILED);
     }
-    println!("{}", show(&report));
-    if let Some(path) = &args.json {
-        write_atomically(path, report.to_json().trim_end())
-            .map_err(|source| BenchError::Write { path: path.clone(), source })?;
-    }
-    if let Some(directory) = &args.plot {
-        bench::show(&plot::draw(std::slice::from_ref(&report.report), directory)?);
-    }
-    Ok(match fault(&report.report) {
-        Some(text) => {
-            eprintln!("error: {text}");
-            EXIT_FAILED
-        }
-        None => EXIT_DONE,
-    })
+    let (text, json, errors) = (show(&report), report.to_json(), Vec::from_iter(fault(&report.report)));
+    let plot = args.plot.clone().zip(Some(report.report));
+    Ok(Results { text, json, plot, errors, success: None }.publish(args.json.as_deref())?)
 }
 
 fn join(paths: &[PathBuf]) -> Result<LoadReport, BenchError> {
-    let wrong = |path: &PathBuf, reason| BenchError::Report { path: path.clone(), reason };
-    let read = |path: &PathBuf| {
-        let text = std::fs::read_to_string(path)
-            .map_err(|source| BenchError::Read { path: path.clone(), source })?;
-        LoadReport::from_json(&text).map_err(|reason| wrong(path, reason))
-    };
-    let parts = paths.iter().map(read).collect::<Result<Vec<_>, _>>()?;
-    LoadReport::join(&parts).map_err(|(part, reason)| wrong(&paths[part], reason))
+    LoadReport::join(&bench::read_reports(paths, LoadReport::from_json)?)
+        .map_err(|(part, reason)| BenchError::Report { path: paths[part].clone(), reason })
 }
 
 /// Makes all runs, one after the other.
 fn drive(args: &LoadArgs, start: Option<Instant>, stop: &Stop) -> Result<LoadReport, LoadRunError> {
     let config = ClusterConfig::load(&args.config)?;
     reach::enter(args.netns.as_deref(), &args.config, &config)?;
-    let mut client = Client::open(Group::with_key_of(&config)?).map_err(system("open a socket"))?;
-    let statuses = client.statuses(ANSWER_TIMEOUT).map_err(system("query the replicas"))?;
+    let mut client =
+        Client::open(Group::with_key_of(&config)?).map_err(BenchError::system("open a socket"))?;
+    let statuses = client.statuses(ANSWER_TIMEOUT).map_err(BenchError::system("query the replicas"))?;
     if statuses.iter().all(Option::is_none) {
         return Err(LoadRunError::Silent(args.config.clone()));
     }
     let leads = leader(&statuses).and_then(|leader| statuses[leader.id.index()].as_ref());
     let node = &leads.ok_or_else(|| LoadRunError::NoLeader(args.config.clone()))?.node;
-    let ebpf = node.backend == BackendChoice::Ebpf.as_str();
-    let offloads = if ebpf { config.offloads.names() } else { Vec::new() };
-    let hook = if ebpf { node.hook.as_str() } else { "" };
 
     let settings = settings(args, &config, voters(&statuses, config.voters()).len());
     let plan = (0..usize::from(args.repeat)).flat_map(|repeat| settings.iter().map(move |s| (repeat, *s)));
@@ -151,52 +127,28 @@ fn drive(args: &LoadArgs, start: Option<Instant>, stop: &Stop) -> Result<LoadRep
         progress.begin(&setting.to_string());
         let (outcome, mut window) = measure(&mut client, setting, length, stop, &mut progress)?;
         window.generators.push(generator.clone());
-        let rate = if outcome.seconds > 0.0 { outcome.requests as f64 / outcome.seconds } else { 0.0 };
-        progress.end(&format!("{} requests/s", grouped(rate)));
+        progress.end(&format!("{} requests/s", grouped(outcome.rate())));
         windows.push(window);
-        runs.push(Run {
-            backend: node.backend.clone(),
-            offloads: offloads.clone(),
-            hook: hook.to_owned(),
-            setting,
-            repeat,
-            seconds: round(outcome.seconds, 3),
-            requests: outcome.requests,
-            errors: outcome.errors,
-            retries: outcome.retries,
-            throughput_rps: round(rate, 1),
-            latency_us: Latency::of(&outcome.latency),
-            cpu_us_per_request: 0.0,
-            leader_cpu_us_per_request: 0.0,
-            leader_user_us_per_request: 0.0,
-            follower_cpu_us_per_request: 0.0,
-            leader_syscalls_per_request: 0.0,
-            follower_syscalls_per_request: 0.0,
-        });
+        runs.push(Run { setting, repeat, ..Run::of(&outcome, node, config.offloads) });
     }
-    progress.finish();
-    Ok(LoadReport { report: Report::new(bench::host([(hook, "network")].into_iter()), runs), windows })
+    let host = bench::host(runs.iter().map(|run| (run.hook.as_str(), "network")));
+    Ok(LoadReport { report: Report::new(host, runs), windows })
 }
 
 /// Every combination of what the flags list, of a group that is as it is.
 fn settings(args: &LoadArgs, config: &ClusterConfig, replicas: usize) -> Vec<Setting> {
     let group = Setting {
         replicas,
-        clients: 0,
-        rate_rps: None,
-        payload_bytes: 0,
         batch: Batch(config.batching),
         durability: config.durability,
         authentication: config.key_file.is_some(),
         log_slots: config.log_slots,
         mtu: super::report::jumbo(config.mtu),
-        keys: None,
-        reads: None,
         no_leases: !config.read_leases,
         no_kernel_reads: !config.kernel_reads,
         two_threads: config.leader_threads > 1,
         apart: args.apart,
-        generators: None,
+        ..Setting::default()
     };
     let settings = vary(vec![group], &args.clients, |s, clients| s.clients = clients);
     let settings = vary(settings, &optional(&args.rate), |s, rate| s.rate_rps = rate);
@@ -212,15 +164,12 @@ fn measure(
     stop: &Stop,
     progress: &mut Progress,
 ) -> Result<(workload::Outcome, Window), LoadRunError> {
-    let Setting { clients, payload_bytes, rate_rps, reads, apart, .. } = setting;
-    let load =
-        Load { clients, payload_bytes, rate: rate_rps.map(f64::from), reads, apart, together: 1, keys: None };
     let control = Control::with_prefix(PREFIX);
     let group = client.group().clone();
-    let socket = open_socket(&group).map_err(system("open a socket"))?;
-    let cpu = || process_cpu(std::process::id()).map_err(system("read this process's CPU time"));
+    let socket = open_socket(&group).map_err(BenchError::system("open a socket"))?;
+    let cpu = || process_cpu(std::process::id()).map_err(BenchError::system("read this process's CPU time"));
     let (outcome, began, cpu) = std::thread::scope(|scope| {
-        let generator = scope.spawn(|| workload::run(socket, &group, load, &control));
+        let generator = scope.spawn(|| workload::run(socket, &group, setting.load(), &control));
         stop.sleep(WARM_UP);
         let (before, began, begin) = (cpu(), SystemTime::now(), Instant::now());
         control.enter(Phase::Measure);

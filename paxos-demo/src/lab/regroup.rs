@@ -12,8 +12,9 @@ use super::bench::table::{grouped, short, table};
 use super::cluster::{Cluster, Spec};
 use super::half_load::{HalfLoad, Window};
 use super::report::{Latency, median};
+use crate::cli::RegroupArgs;
 use crate::cli::stop::Stop;
-use crate::cli::{EXIT_DONE, EXIT_FAILED, RegroupArgs};
+use crate::lab::runner::{self, Results};
 use crate::status::RoleName;
 
 const MEMBERS: usize = 5;
@@ -27,8 +28,11 @@ fn failed(source: impl std::error::Error + Send + Sync + 'static) -> BenchError 
 
 /// Runs it and returns the exit code.
 pub fn run(args: &RegroupArgs, stop: &Stop) -> Result<u8, BenchError> {
-    let spec = Spec::of(MEMBERS, &args.group)
-        .map_err(|source| BenchError::System { action: "locate this executable", source })?;
+    runner::run(1 + 2 * usize::from(args.repeat), None, |progress| measure(args, stop, progress))
+}
+
+fn measure(args: &RegroupArgs, stop: &Stop, progress: &mut Progress) -> Result<Results, BenchError> {
+    let spec = Spec::of(MEMBERS, &args.group).map_err(BenchError::system("locate this executable"))?;
     let mut changing = Cluster::start(Spec { observers: WITHOUT_VOTE, ..spec.clone() }, stop)?;
     let mut steady = Cluster::start(spec, stop)?;
     let config = changing.config();
@@ -38,9 +42,8 @@ pub fn run(args: &RegroupArgs, stop: &Stop) -> Result<u8, BenchError> {
     };
     let mut members = members.map_err(failed)?.timeout(PATIENCE);
 
-    let (mut progress, length) =
-        (Progress::new(1 + 2 * usize::from(args.repeat)), Duration::from_secs_f64(args.seconds));
-    let mut half = HalfLoad::find(&mut steady, args.clients, length, stop, &mut progress)?;
+    let length = Duration::from_secs_f64(args.seconds);
+    let mut half = HalfLoad::find(&mut steady, args.clients, length, stop, progress)?;
     let (mut pairs, mut errors) = (Vec::new(), 0);
     for _ in 0..args.repeat {
         let calm = half.undisturbed(&mut steady, length)?;
@@ -49,7 +52,6 @@ pub fn run(args: &RegroupArgs, stop: &Stop) -> Result<u8, BenchError> {
         pairs.push([calm, changed].map(|outcome| Latency::of(&outcome.latency)));
     }
     let rate = grouped(half.rate());
-    progress.finish();
 
     let ratio = |[calm, changed]: &[Latency; 2]| changed.p99 / calm.p99.max(0.1);
     let row = |pair @ [calm, changed]: &[Latency; 2]| {
@@ -58,13 +60,13 @@ pub fn run(args: &RegroupArgs, stop: &Stop) -> Result<u8, BenchError> {
     };
     let header =
         ["p50, 5 voters, us", "changing", "max, 5 voters", "changing", "p99, 5 voters", "changing", ""];
-    println!("{}", table(header, 7, pairs.iter().map(row).collect()));
+    let table = table(header, 7, pairs.iter().map(row).collect());
     let median = median(&pairs.iter().map(ratio).collect::<Vec<_>>()).unwrap_or_default();
-    println!(
-        "Four membership changes per {} s, at {rate} requests/s: median p99 ratio x{median:.2}, {errors} errors.",
+    let text = format!(
+        "{table}\nFour membership changes per {} s, at {rate} requests/s: median p99 ratio x{median:.2}, {errors} errors.",
         args.seconds
     );
-    Ok(if errors == 0 { EXIT_DONE } else { EXIT_FAILED })
+    Ok(Results { text, errors: runner::bad_responses(errors), ..Results::default() })
 }
 
 /// The four changes, spread over a window.

@@ -7,13 +7,13 @@ use serde::Serialize;
 use super::bench::BenchError;
 use super::bench::progress::Progress;
 use super::bench::table::{grouped, short, table};
-use super::cluster::ready::write_atomically;
 use super::cluster::{Cluster, ClusterError, Spec};
 use super::half_load::{HalfLoad, Window};
 use super::measure;
 use super::report::{Latency, median, round};
+use crate::cli::RejoinArgs;
 use crate::cli::stop::Stop;
-use crate::cli::{EXIT_DONE, EXIT_FAILED, RejoinArgs};
+use crate::lab::runner::{self, Results};
 use crate::store::Strings;
 use crate::store::command::Command;
 use electrode_replica::core::status::RoleName;
@@ -72,23 +72,26 @@ pub struct Rejoin {
 
 /// Runs it and returns the exit code.
 pub fn run(args: &RejoinArgs, stop: &Stop) -> Result<u8, BenchError> {
-    let system = |action: &'static str| move |source| ClusterError::System { action: action.into(), source };
+    runner::run(1 + 2 * usize::from(args.repeat), args.json.as_deref(), |progress| {
+        measure(args, stop, progress)
+    })
+}
+
+fn measure(args: &RejoinArgs, stop: &Stop, progress: &mut Progress) -> Result<Results, BenchError> {
+    let system = ClusterError::system;
     let spec = Spec::of(args.replicas, &args.group).map_err(system("locate this executable"))?;
     let mut cluster = Cluster::start(spec, stop)?;
-    let mut progress = Progress::new(1 + 2 * usize::from(args.repeat));
     fill(&cluster, args.state_mb, stop)?;
 
     let length = Duration::from_secs_f64(args.seconds);
-    let mut half = HalfLoad::find(&mut cluster, args.clients, length, stop, &mut progress)?;
+    let mut half = HalfLoad::find(&mut cluster, args.clients, length, stop, progress)?;
 
     let mut rejoins = Vec::new();
     for _ in 0..args.repeat {
         let before = half.undisturbed(&mut cluster, length)?;
         let id = follower(&cluster)?;
         cluster.kill(id).map_err(system("kill a follower"))?;
-        if stop.sleep(Duration::from_secs(args.away.into())) {
-            return Err(ClusterError::Interrupted.into());
-        }
+        stop.pause(Duration::from_secs(args.away.into()))?;
         let started = Instant::now();
         cluster.restart(id)?;
         let ((seconds, leader_mb), meanwhile) =
@@ -106,7 +109,6 @@ pub fn run(args: &RejoinArgs, stop: &Stop) -> Result<u8, BenchError> {
         });
     }
     let rate = half.rate();
-    progress.finish();
 
     let statuses = cluster.statuses(Duration::from_secs(2))?;
     let report = RejoinReport {
@@ -121,17 +123,13 @@ pub fn run(args: &RejoinArgs, stop: &Stop) -> Result<u8, BenchError> {
 
         rejoins,
     };
-    println!("{}", text(&report));
-    if let Some(path) = &args.json {
-        write_atomically(path, &serde_json::to_string_pretty(&report).expect("numbers and strings"))
-            .map_err(|source| BenchError::Write { path: path.clone(), source })?;
-    }
-    Ok(if report.rejoins.iter().all(|rejoin| rejoin.errors == 0) { EXIT_DONE } else { EXIT_FAILED })
+    let errors = report.rejoins.iter().map(|rejoin| rejoin.errors).sum();
+    Ok(Results::new(text(&report), &report, runner::bad_responses(errors)))
 }
 
 /// Writes so many MB.
 fn fill(cluster: &Cluster, state_mb: u64, stop: &Stop) -> Result<(), BenchError> {
-    let system = |source: std::io::Error| BenchError::System { action: "fill the store", source };
+    let system = BenchError::system("fill the store");
     let mut client = cluster.client()?;
     let keys = state_mb * 1_000_000 / VALUE_BYTES as u64;
     let mut command = Vec::new();
@@ -165,7 +163,7 @@ fn await_return(
     id: usize,
     started: Instant,
 ) -> Result<(f64, (u64, u64)), BenchError> {
-    let system = |action| move |source| BenchError::System { action, source };
+    let system = BenchError::system;
     let resident =
         |status: &NodeStatus| resident_mb(status.node.pid).map_err(system("read the leader's memory"));
     let mut memory: Option<(u64, u64)> = None;

@@ -9,7 +9,10 @@ mod summary;
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 
-use electrode_replica::node::config::{Batching, Durability, LOG_SLOTS_DEFAULT, MTU_DEFAULT};
+use super::workload::{Load, Outcome};
+use crate::cli::BackendChoice;
+use electrode_replica::node::config::{Batching, Durability, LOG_SLOTS_DEFAULT, MTU_DEFAULT, OffloadChoice};
+use electrode_replica::node::process::Node;
 
 pub use self::pairs::{Pairs, Repeat};
 pub use self::summary::{Series, Summary, name, series, summarise};
@@ -147,6 +150,36 @@ pub struct Setting {
     pub generators: Option<u8>,
 }
 
+impl Default for Setting {
+    fn default() -> Self {
+        Self {
+            replicas: 3,
+            clients: 1,
+            rate_rps: None,
+            payload_bytes: 64,
+            batch: Batch(Batching::One),
+            durability: Durability::Memory,
+            authentication: false,
+            log_slots: LOG_SLOTS_DEFAULT,
+            mtu: None,
+            reads: None,
+            keys: None,
+            no_leases: false,
+            no_kernel_reads: false,
+            two_threads: false,
+            apart: false,
+            generators: None,
+        }
+    }
+}
+
+impl Setting {
+    pub(super) fn load(&self) -> Load {
+        let Self { clients, payload_bytes, rate_rps, reads, apart, keys, .. } = *self;
+        Load { clients, payload_bytes, rate: rate_rps.map(f64::from), reads, apart, together: 1, keys }
+    }
+}
+
 /// An MTU as a [`Setting`] has it.
 pub fn jumbo(mtu: u32) -> Option<u32> {
     (mtu != MTU_DEFAULT).then_some(mtu)
@@ -198,7 +231,7 @@ impl std::fmt::Display for Setting {
 }
 
 /// One run of one backend.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Run {
     /// `ebpf`, `udp`, `udp-sendto` or `udp-multicast`.
     pub backend: String,
@@ -241,6 +274,25 @@ pub struct Run {
     pub leader_syscalls_per_request: f64,
     /// Mean system calls of a follower over the requests.
     pub follower_syscalls_per_request: f64,
+}
+
+impl Run {
+    /// What the clients measured against the backend of `node`, without CPU costs.
+    pub(super) fn of(outcome: &Outcome, node: &Node, offloads: OffloadChoice) -> Self {
+        let ebpf = node.backend == BackendChoice::Ebpf.as_str();
+        Self {
+            backend: node.backend.clone(),
+            offloads: if ebpf { offloads.names() } else { Vec::new() },
+            hook: if ebpf { node.hook.clone() } else { String::new() },
+            seconds: round(outcome.seconds, 3),
+            requests: outcome.requests,
+            errors: outcome.errors,
+            retries: outcome.retries,
+            throughput_rps: round(outcome.rate(), 1),
+            latency_us: Latency::of(&outcome.latency),
+            ..Self::default()
+        }
+    }
 }
 
 /// Percentiles in microseconds.

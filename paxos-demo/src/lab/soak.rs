@@ -22,15 +22,15 @@ use self::ledger::{Equation, balance};
 use self::leftovers::Traces;
 use self::sample::Holding;
 use crate::cli::stop::Stop;
-use crate::cli::{BackendChoice, EXIT_DONE, EXIT_FAILED, SoakArgs, Switch};
+use crate::cli::{BackendChoice, SoakArgs, Switch};
 use crate::lab::bench::progress::Progress;
 use crate::lab::bench::run::{check_backend, converge};
 use crate::lab::bench::table::grouped;
 use crate::lab::bench::under_load::{Watch, under_load};
-use crate::lab::bench::{BenchError, host, interrupted};
-use crate::lab::cluster::ready::write_atomically;
+use crate::lab::bench::{BenchError, host};
 use crate::lab::cluster::{Cluster, ClusterError, Spec};
 use crate::lab::report::{Host, round};
+use crate::lab::runner::{self, Results};
 use crate::lab::workload::{Load, Outcome};
 
 /// Between two samples; less in a run of a few seconds, or there would be too few to judge.
@@ -86,42 +86,27 @@ pub struct SoakReport {
 
 /// Runs it and returns the exit code.
 pub fn run(args: &SoakArgs, stop: &Stop) -> Result<u8, BenchError> {
-    let mut progress = Progress::new(1);
-    let spec =
-        spec(args).map_err(|source| BenchError::System { action: "locate this executable", source })?;
-    progress.begin(&format!("soak: {} s over {}", args.seconds, spec.backend));
-    let report = match soak(args, spec, stop, &mut progress) {
-        Ok(report) => report,
-        Err(error) => return interrupted(error),
-    };
-    progress.end(&format!("{} requests, {} findings", report.requests, report.findings.len()));
-    progress.finish();
-    for (id, held) in report.held.iter().enumerate() {
-        println!("{}", in_words(id, held));
-    }
-    for equation in &report.equations {
-        println!("{} {equation}", if equation.holds { "ok   " } else { "WRONG" });
-    }
-    if let Some(path) = &args.json {
-        let text = serde_json::to_string_pretty(&report).expect("numbers and strings serialise");
-        write_atomically(path, &text).map_err(|source| BenchError::Write { path: path.clone(), source })?;
-    }
-    if report.findings.is_empty() {
-        let memory = if report.memory_judged { String::new() } else { format!(" ({})", memory_not_judged()) };
-        println!(
-            "{} requests in {} s: all responses correct, no resource growth{memory}, all packets accounted \
-             for, nothing left behind.",
-            grouped(report.requests as f64),
-            report.seconds
-        );
-        return Ok(EXIT_DONE);
-    }
-    report.findings.iter().for_each(|finding| eprintln!("error: {finding}"));
-    Ok(EXIT_FAILED)
+    runner::run(1, args.json.as_deref(), |progress| measure(args, stop, progress))
 }
 
-fn memory_not_judged() -> String {
-    format!("memory not checked in runs under {MEMORY_SECONDS_MIN:.0} s")
+fn measure(args: &SoakArgs, stop: &Stop, progress: &mut Progress) -> Result<Results, BenchError> {
+    let spec = spec(args).map_err(BenchError::system("locate this executable"))?;
+    progress.begin(&format!("soak: {} s over {}", args.seconds, spec.backend));
+    let report = soak(args, spec, stop, progress)?;
+    progress.end(&format!("{} requests, {} findings", report.requests, report.findings.len()));
+    let usage = report.held.iter().enumerate().map(|(id, held)| in_words(id, held));
+    let equation =
+        |equation: &Equation| format!("{} {equation}", if equation.holds { "ok   " } else { "WRONG" });
+    let lines: Vec<_> = usage.chain(report.equations.iter().map(equation)).collect();
+    let unchecked = format!(" (memory not checked in runs under {MEMORY_SECONDS_MIN:.0} s)");
+    let success = format!(
+        "{} requests in {} s: all responses correct, no resource growth{}, all packets accounted \
+         for, nothing left behind.",
+        grouped(report.requests as f64),
+        report.seconds,
+        if report.memory_judged { "" } else { &unchecked }
+    );
+    Ok(Results { success: Some(success), ..Results::new(lines.join("\n"), &report, report.findings.clone()) })
 }
 
 /// What a replica held after the warm-up and in the end.
@@ -196,9 +181,7 @@ pub fn close(
     let traces = seen(Traces::of(&cluster, held), "cannot list the cluster's resources", &mut findings)?;
     drop(cluster);
     if let Some(traces) = traces {
-        let left = traces
-            .left()
-            .map_err(|source| BenchError::System { action: "scan for leftover resources", source });
+        let left = traces.left().map_err(BenchError::system("scan for leftover resources"));
         let left = seen(left, "cannot check the cleanup", &mut findings)?;
         findings.extend(left.unwrap_or_default());
     }
@@ -323,7 +306,7 @@ fn holdings(cluster: &Cluster) -> Result<Vec<Holding>, BenchError> {
     (0..cluster.config().replicas.len())
         .map(read)
         .collect::<io::Result<_>>()
-        .map_err(|source| BenchError::System { action: "sample a replica's resource usage", source })
+        .map_err(BenchError::system("sample a replica's resource usage"))
 }
 
 #[cfg(test)]

@@ -2,9 +2,9 @@
 
 use super::run::RunSpec;
 use crate::cli::{BackendChoice, BenchArgs, Switch};
-use crate::lab::report::{Batch, Setting};
+use crate::lab::report::Setting;
 use crate::lab::workload::Keys;
-use electrode_replica::node::config::{Batching, Durability, OffloadChoice};
+use electrode_replica::node::config::OffloadChoice;
 
 /// All runs, in their order.
 pub fn plan(args: &BenchArgs) -> Vec<RunSpec> {
@@ -33,24 +33,8 @@ pub fn plan(args: &BenchArgs) -> Vec<RunSpec> {
 
 /// Every combination of what the flags list, but for what is compared within one setting ([`compared`]).
 fn settings(args: &BenchArgs) -> Vec<Setting> {
-    let usual = Setting {
-        replicas: 0,
-        clients: 0,
-        rate_rps: None,
-        payload_bytes: 0,
-        batch: Batch(Batching::One),
-        durability: Durability::default(),
-        authentication: false,
-        log_slots: 0,
-        mtu: None,
-        keys: None,
-        reads: None,
-        no_leases: false,
-        no_kernel_reads: false,
-        two_threads: false,
-        apart: args.apart,
-        generators: Some(args.generators).filter(|count| *count > 1),
-    };
+    let generators = Some(args.generators).filter(|count| *count > 1);
+    let usual = Setting { apart: args.apart, generators, ..Setting::default() };
     let settings = vary(vec![usual], &args.replicas, |s, replicas| s.replicas = replicas);
     let settings = vary(settings, &args.clients, |s, clients| s.clients = clients);
     let settings = vary(settings, &optional(&args.rate), |s, rate| s.rate_rps = rate);
@@ -117,6 +101,7 @@ pub fn distinct<T: PartialEq>(values: impl IntoIterator<Item = T>) -> Vec<T> {
 mod tests {
     use super::*;
     use crate::lab::bench::tests::args;
+    use electrode_replica::node::config::Durability;
 
     #[test]
     fn backends_are_interleaved_in_turning_order() {

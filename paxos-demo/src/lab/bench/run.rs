@@ -9,10 +9,10 @@ use super::progress::Progress;
 use super::under_load::{Watch, under_loads};
 use crate::cli::stop::Stop;
 use crate::cli::{BackendChoice, HookChoice};
-use crate::lab::cluster::{Cluster, ClusterError, Spec};
+use crate::lab::cluster::{Cluster, Spec};
 use crate::lab::measure::{MachineCpu, ProcessCpu, process_cpu};
-use crate::lab::report::{self, Latency, Run, Setting, round};
-use crate::lab::workload::{Load, Outcome};
+use crate::lab::report::{self, Run, Setting, round};
+use crate::lab::workload::Outcome;
 use electrode_replica::core::status::RoleName;
 use electrode_replica::node::config::OffloadChoice;
 use electrode_replica::node::process::NodeStatus;
@@ -63,8 +63,8 @@ pub struct Measured {
 
 /// Starts a group, loads it, checks it and removes it.
 pub fn measure(spec: &RunSpec, stop: &Stop, progress: &mut Progress) -> Result<Measured, BenchError> {
-    let mut cluster_spec = Spec::new(spec.setting.replicas)
-        .map_err(|source| BenchError::System { action: "locate this executable", source })?;
+    let mut cluster_spec =
+        Spec::new(spec.setting.replicas).map_err(BenchError::system("locate this executable"))?;
     cluster_spec.backend = spec.backend;
     cluster_spec.hook = spec.hook;
     cluster_spec.offloads = spec.offloads;
@@ -81,11 +81,9 @@ pub fn measure(spec: &RunSpec, stop: &Stop, progress: &mut Progress) -> Result<M
     }
     let mut cluster = Cluster::start(cluster_spec, stop)?;
 
-    let Setting { clients, payload_bytes, rate_rps, reads, apart, keys, generators, .. } = spec.setting;
-    let load =
-        Load { clients, payload_bytes, rate: rate_rps.map(f64::from), reads, apart, together: 1, keys };
+    let Setting { clients, keys, generators, .. } = spec.setting;
     let length = Duration::from_secs_f64(spec.seconds);
-    let loads = load.parts(generators.map_or(1, usize::from));
+    let loads = spec.setting.load().parts(generators.map_or(1, usize::from));
     let ((before, after), outcomes) =
         under_loads(std::slice::from_mut(&mut cluster), &loads, stop, progress, |watch| {
             // Each key is written first.
@@ -101,34 +99,24 @@ pub fn measure(spec: &RunSpec, stop: &Stop, progress: &mut Progress) -> Result<M
     let outcome = outcomes.into_iter().reduce(Outcome::join).expect("there is a generator");
     check_backend(spec.backend, &after.statuses)?;
 
-    let mut problems = outcome.error_samples;
+    let mut problems = outcome.error_samples.clone();
     let mut errors = outcome.errors;
     if let Err(text) = converge(&cluster, stop)? {
         errors += 1;
         problems.push(text);
     }
     let cost = Cost::between(&before, &after);
-    let node = &after.statuses[0].node;
-    let ebpf = node.backend == BackendChoice::Ebpf.as_str();
-    let rate = if outcome.seconds > 0.0 { outcome.requests as f64 / outcome.seconds } else { 0.0 };
     let run = Run {
-        backend: node.backend.clone(),
-        offloads: if ebpf { spec.offloads.names() } else { Vec::new() },
-        hook: if ebpf { node.hook.clone() } else { String::new() },
         setting: spec.setting,
         repeat: spec.repeat,
-        seconds: round(outcome.seconds, 3),
-        requests: outcome.requests,
         errors,
-        retries: outcome.retries,
-        throughput_rps: round(rate, 1),
-        latency_us: Latency::of(&outcome.latency),
-        cpu_us_per_request: cost.machine_us,
-        leader_cpu_us_per_request: cost.leader_us,
-        leader_user_us_per_request: cost.leader_user_us,
-        follower_cpu_us_per_request: cost.follower_us,
-        leader_syscalls_per_request: cost.leader_syscalls,
-        follower_syscalls_per_request: cost.follower_syscalls,
+        cpu_us_per_request: round(cost.machine_us, 2),
+        leader_cpu_us_per_request: round(cost.leader_us, 2),
+        leader_user_us_per_request: round(cost.leader_user_us, 2),
+        follower_cpu_us_per_request: round(cost.follower_us, 2),
+        leader_syscalls_per_request: round(cost.leader_syscalls, 4),
+        follower_syscalls_per_request: round(cost.follower_syscalls, 4),
+        ..Run::of(&outcome, &after.statuses[0].node, spec.offloads)
     };
     Ok(Measured { run, checked: outcome.checked, problems, fabric: cluster.fabric_name() })
 }
@@ -144,7 +132,7 @@ struct Sample {
 impl Sample {
     /// Of the only group that is watched.
     fn take(watch: &Watch<'_>) -> Result<Self, BenchError> {
-        let system = |action| move |source: io::Error| BenchError::System { action, source };
+        let system = BenchError::system;
         let cluster = &watch.clusters()[0];
         let statuses = statuses(cluster)?;
         let processes = (0..statuses.len())
@@ -157,7 +145,7 @@ impl Sample {
 }
 
 /// What a request cost between two samples.
-#[derive(Debug, PartialEq)]
+#[derive(Debug, Default)]
 struct Cost {
     machine_us: f64,
     leader_us: f64,
@@ -170,15 +158,8 @@ struct Cost {
 impl Cost {
     fn between(before: &Sample, after: &Sample) -> Self {
         let requests = (after.answered - before.answered).max(1) as f64;
-        let mut cost = Self {
-            machine_us: 0.0,
-            leader_us: 0.0,
-            leader_user_us: 0.0,
-            follower_us: 0.0,
-            leader_syscalls: 0.0,
-            follower_syscalls: 0.0,
-        };
-        cost.machine_us = after.machine.since(before.machine).as_secs_f64() * 1e6 / requests;
+        let machine_us = after.machine.since(before.machine).as_secs_f64() * 1e6 / requests;
+        let mut cost = Self { machine_us, ..Self::default() };
         let followers = (after.statuses.len() - 1).max(1) as f64;
         for (id, status) in after.statuses.iter().enumerate() {
             let cpu = after.processes[id].since(before.processes[id]);
@@ -194,16 +175,7 @@ impl Cost {
                 cost.follower_syscalls += calls / followers;
             }
         }
-        let Self { machine_us, leader_us, leader_user_us, follower_us, leader_syscalls, follower_syscalls } =
-            cost;
-        Self {
-            machine_us: round(machine_us, 2),
-            leader_us: round(leader_us, 2),
-            leader_user_us: round(leader_user_us, 2),
-            follower_us: round(follower_us, 2),
-            leader_syscalls: round(leader_syscalls, 4),
-            follower_syscalls: round(follower_syscalls, 4),
-        }
+        cost
     }
 }
 
@@ -258,9 +230,7 @@ pub(crate) fn converge(cluster: &Cluster, stop: &Stop) -> Result<Result<(), Stri
                 start.elapsed().as_secs()
             )));
         }
-        if stop.sleep(Duration::from_millis(20)) {
-            return Err(ClusterError::Interrupted.into());
-        }
+        stop.pause(Duration::from_millis(20))?;
     }
 }
 

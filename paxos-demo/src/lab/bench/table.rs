@@ -3,6 +3,7 @@
 use comfy_table::presets::UTF8_FULL_CONDENSED;
 use comfy_table::{CellAlignment, Table};
 
+use super::plan::distinct;
 use crate::lab::report::{BASELINE, Report, Run, Series, Setting, Summary, median, series};
 use electrode_replica::node::config::{Durability, LOG_SLOTS_DEFAULT, MTU_DEFAULT};
 
@@ -21,57 +22,22 @@ pub fn one_line(run: &Run) -> String {
     line
 }
 
-/// Columns of [`comparison`]. One in which nothing is said is left out.
-const COLUMNS: [&str; 33] = [
-    "replicas",
-    "clients",
-    "batch",
-    "bytes",
-    "keys",
-    "durability",
-    "log slots",
-    "MTU",
-    "reads %",
-    "among",
-    "leases",
-    "kernel reads",
-    "sent",
-    "generators",
-    "leader threads",
-    "backend",
-    "requests/s",
-    "p50 us",
-    "p99 us",
-    "CPU us/req",
-    "leader us/req",
-    "in user space",
-    "leader calls/req",
-    "follower calls/req",
-    "vs udp",
-    "quartiles",
-    "p50 x",
-    "CPU ratio",
-    "vs no auth",
-    "vs memory",
-    "vs no leases",
-    "vs no kernel reads",
-    "vs one thread",
-];
-
 /// One row for each setting and backend: medians over the repeats, and ratios of pairs.
 pub fn comparison(report: &Report) -> Table {
     let mut all = series(&report.runs);
     all.sort_by_key(|of| of.setting);
     let settings: Vec<Setting> = all.iter().map(|of| of.setting).collect();
-    let rows: Vec<Vec<String>> = all.iter().map(|of| row(report, of, &settings)).collect();
-    let said = |column: &usize| rows.iter().any(|row| !row[*column].is_empty());
-    let shown: Vec<usize> = (0..COLUMNS.len()).filter(said).collect();
-    let numbers = shown.iter().take_while(|column| COLUMNS[**column] != "requests/s").count();
-    let rows = rows.iter().map(|row| shown.iter().map(|column| row[*column].clone()).collect()).collect();
-    table(shown.iter().map(|column| COLUMNS[*column]), numbers, rows)
+    let rows: Vec<_> = all.iter().map(|of| row(report, of, &settings)).collect();
+    let has_content = |column: &usize| rows.iter().any(|row| !row[*column].1.is_empty());
+    let shown: Vec<usize> = (0..rows.first().map_or(0, Vec::len)).filter(has_content).collect();
+    let header = shown.iter().map(|column| rows[0][*column].0);
+    let numbers = header.clone().take_while(|heading| *heading != "requests/s").count();
+    let cells = rows.iter().map(|row| shown.iter().map(|column| row[*column].1.clone()).collect());
+    table(header, numbers, cells.collect())
 }
 
-fn row(report: &Report, series: &Series<'_>, settings: &[Setting]) -> Vec<String> {
+/// The heading and the cell of each column. A column that is empty in every row is left out.
+fn row(report: &Report, series: &Series<'_>, settings: &[Setting]) -> Vec<(&'static str, String)> {
     let setting = series.setting;
     let Setting { replicas, clients, rate_rps, payload_bytes, batch, durability, .. } = setting;
     let Setting { authentication, log_slots, reads, no_leases, no_kernel_reads, apart, .. } = setting;
@@ -99,39 +65,42 @@ fn row(report: &Report, series: &Series<'_>, settings: &[Setting]) -> Vec<String
         ratio.map_or(String::new(), |s| format!("{:.2} ({})", s.throughput_ratio, quartiles(s)))
     };
     vec![
-        replicas.to_string(),
-        rate_rps.map_or(clients.to_string(), |rate| format!("{clients} at {rate}/s")),
-        batch.to_string(),
-        payload_bytes.to_string(),
-        unless_all(|s| !s.authentication, if authentication { "on" } else { "off" }.to_owned()),
-        unless_all(|s| s.durability == Durability::Memory, durability.to_string()),
-        unless_all(|s| s.log_slots == LOG_SLOTS_DEFAULT, log_slots.to_string()),
-        unless_all(|s| s.mtu.is_none(), setting.mtu.unwrap_or(MTU_DEFAULT).to_string()),
-        reads.map_or_else(String::new, |percent| percent.to_string()),
-        setting.keys.map_or_else(String::new, |keys| keys.to_string()),
-        unless_all(|s| !s.no_leases, if no_leases { "off" } else { "on" }.to_owned()),
-        unless_all(|s| !s.no_kernel_reads, if no_kernel_reads { "off" } else { "on" }.to_owned()),
-        unless_all(|s| !s.apart, if apart { "apart" } else { "joined" }.to_owned()),
-        setting.generators.map_or_else(String::new, |count| count.to_string()),
-        unless_all(|s| !s.two_threads, (1 + u8::from(setting.two_threads)).to_string()),
-        series.name(),
-        of(|r| r.throughput_rps, grouped),
-        of(|r| r.latency_us.p50, short),
-        of(|r| r.latency_us.p99, short),
-        of(|r| r.cpu_us_per_request, short),
-        of(|r| r.leader_cpu_us_per_request, short),
-        of(|r| r.leader_user_us_per_request, short),
-        of(|r| r.leader_syscalls_per_request, precise),
-        of(|r| r.follower_syscalls_per_request, precise),
-        ratio_text(|s| s.throughput_ratio),
-        ratio.map_or(String::new(), quartiles),
-        ratio_text(|s| s.p50_ratio),
-        ratio_text(|s| s.cpu_ratio),
-        to_itself(Setting { authentication: false, ..setting }),
-        to_itself(Setting { durability: Durability::Memory, ..setting }),
-        to_itself(Setting { no_leases: true, ..setting }),
-        to_itself(Setting { no_kernel_reads: true, ..setting }),
-        to_itself(Setting { two_threads: false, ..setting }),
+        ("replicas", replicas.to_string()),
+        ("clients", rate_rps.map_or(clients.to_string(), |rate| format!("{clients} at {rate}/s"))),
+        ("batch", batch.to_string()),
+        ("bytes", payload_bytes.to_string()),
+        ("keys", unless_all(|s| !s.authentication, if authentication { "on" } else { "off" }.to_owned())),
+        ("durability", unless_all(|s| s.durability == Durability::Memory, durability.to_string())),
+        ("log slots", unless_all(|s| s.log_slots == LOG_SLOTS_DEFAULT, log_slots.to_string())),
+        ("MTU", unless_all(|s| s.mtu.is_none(), setting.mtu.unwrap_or(MTU_DEFAULT).to_string())),
+        ("reads %", reads.map_or_else(String::new, |percent| percent.to_string())),
+        ("among", setting.keys.map_or_else(String::new, |keys| keys.to_string())),
+        ("leases", unless_all(|s| !s.no_leases, if no_leases { "off" } else { "on" }.to_owned())),
+        (
+            "kernel reads",
+            unless_all(|s| !s.no_kernel_reads, if no_kernel_reads { "off" } else { "on" }.to_owned()),
+        ),
+        ("sent", unless_all(|s| !s.apart, if apart { "apart" } else { "joined" }.to_owned())),
+        ("generators", setting.generators.map_or_else(String::new, |count| count.to_string())),
+        ("leader threads", unless_all(|s| !s.two_threads, (1 + u8::from(setting.two_threads)).to_string())),
+        ("backend", series.name()),
+        ("requests/s", of(|r| r.throughput_rps, grouped)),
+        ("p50 us", of(|r| r.latency_us.p50, short)),
+        ("p99 us", of(|r| r.latency_us.p99, short)),
+        ("CPU us/req", of(|r| r.cpu_us_per_request, short)),
+        ("leader us/req", of(|r| r.leader_cpu_us_per_request, short)),
+        ("in user space", of(|r| r.leader_user_us_per_request, short)),
+        ("leader calls/req", of(|r| r.leader_syscalls_per_request, precise)),
+        ("follower calls/req", of(|r| r.follower_syscalls_per_request, precise)),
+        ("vs udp", ratio_text(|s| s.throughput_ratio)),
+        ("quartiles", ratio.map_or(String::new(), quartiles)),
+        ("p50 x", ratio_text(|s| s.p50_ratio)),
+        ("CPU ratio", ratio_text(|s| s.cpu_ratio)),
+        ("vs no auth", to_itself(Setting { authentication: false, ..setting })),
+        ("vs memory", to_itself(Setting { durability: Durability::Memory, ..setting })),
+        ("vs no leases", to_itself(Setting { no_leases: true, ..setting })),
+        ("vs no kernel reads", to_itself(Setting { no_kernel_reads: true, ..setting })),
+        ("vs one thread", to_itself(Setting { two_threads: false, ..setting })),
     ]
 }
 
@@ -142,12 +111,7 @@ fn quartiles(summary: &Summary) -> String {
 
 /// eBPF beside kernel UDP, one block for each setting; one column if only one backend ran.
 pub fn side_by_side(report: &Report) -> Table {
-    let mut backends: Vec<&str> = Vec::new();
-    for run in &report.runs {
-        if !backends.contains(&run.backend.as_str()) {
-            backends.push(&run.backend);
-        }
-    }
+    let backends = distinct(report.runs.iter().map(|run| run.backend.as_str()));
     let mut header = vec!["setting", ""];
     header.extend(backends.iter().map(|backend| match *backend {
         "ebpf" => "eBPF",
@@ -168,13 +132,7 @@ pub fn side_by_side(report: &Report) -> Table {
         ("syscalls per request, leader", |r| r.leader_syscalls_per_request, precise),
         ("syscalls per request, follower", |r| r.follower_syscalls_per_request, precise),
     ];
-    let mut settings: Vec<Setting> = Vec::new();
-    for run in &report.runs {
-        if !settings.contains(&run.setting) {
-            settings.push(run.setting);
-        }
-    }
-    for setting in settings {
+    for setting in distinct(report.runs.iter().map(|run| run.setting)) {
         for (i, (name, value, write)) in lines.into_iter().enumerate() {
             let of = |backend: &str| {
                 median(&select(&report.runs, backend, setting).iter().map(|r| value(r)).collect::<Vec<_>>())

@@ -28,7 +28,7 @@ pub fn under_load<T>(
 }
 
 /// The same with a generator for each of the `loads` at each group.
-pub(super) fn under_loads<T>(
+pub(crate) fn under_loads<T>(
     clusters: &mut [Cluster],
     loads: &[Load],
     stop: &Stop,
@@ -83,6 +83,11 @@ impl Watch<'_> {
     /// The groups.
     pub fn clusters(&self) -> &[Cluster] {
         self.clusters
+    }
+
+    /// For a scenario that disturbs the groups and reports its own steps.
+    pub(crate) fn parts(&mut self) -> (&mut [Cluster], &mut Progress) {
+        (self.clusters, self.progress)
     }
 
     /// Requests answered so far, by all groups.

@@ -2,24 +2,22 @@
 
 use super::plan::distinct;
 use super::run::Measured;
-use crate::cli::{BackendChoice, EXIT_DONE, EXIT_FAILED};
+use crate::cli::BackendChoice;
 use crate::lab::report::{BASELINE, Report};
+use crate::lab::runner::Results;
 
 /// Says whether all was right, and the exit code for it.
 pub fn verdict(report: &Report, measured: &[Measured]) -> u8 {
+    results(report, measured).verdict()
+}
+
+pub(in crate::lab) fn results(report: &Report, measured: &[Measured]) -> Results {
     let checked: u64 = measured.iter().map(|m| m.checked).sum();
-    match fault(report, checked) {
-        Some(text) => {
-            eprintln!("error: {text}");
-            EXIT_FAILED
-        }
-        None => {
-            println!(
-                "All {checked} responses were correct, and in every run all replicas ended in the same state."
-            );
-            EXIT_DONE
-        }
-    }
+    let success = format!(
+        "All {checked} responses were correct, and in every run all replicas ended in the same state."
+    );
+    let errors = Vec::from_iter(fault(report, checked));
+    Results { json: report.to_json(), errors, success: Some(success), ..Results::default() }
 }
 
 fn fault(report: &Report, checked: u64) -> Option<String> {

@@ -114,7 +114,7 @@ pub enum ClusterError {
 }
 
 impl ClusterError {
-    pub(super) fn system(action: impl Into<String>) -> impl FnOnce(io::Error) -> Self {
+    pub(crate) fn system(action: impl Into<String>) -> impl FnOnce(io::Error) -> Self {
         let action = action.into();
         move |source| Self::System { action, source }
     }

@@ -141,12 +141,7 @@ impl Repeat for GroupsRun {
 /// Medians of what ran alike, in the order of first appearance.
 fn summarise(runs: &[GroupsRun]) -> Vec<Line> {
     let key = |run: &GroupsRun| (run.backend.clone(), run.groups, run.leaders);
-    let mut seen = Vec::new();
-    for run in runs {
-        if !seen.contains(&key(run)) {
-            seen.push(key(run));
-        }
-    }
+    let seen = crate::lab::bench::plan::distinct(runs.iter().map(key));
     let line = |(backend, groups, leaders): (String, u16, Leaders)| {
         let alike = |backend: &str| {
             let of = (backend.to_owned(), groups, leaders);

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use electrode::fabric::{Fabric, FabricConfig};
-use hdrhistogram::Histogram;
 
 use super::report::GroupsRun;
 use crate::cli::stop::Stop;
@@ -88,7 +87,7 @@ pub fn start(spec: &Spec, of: &crate::lab::cluster::Spec, stop: &Stop) -> Result
 /// Starts the groups, loads them, checks them and removes them.
 pub fn measure(spec: &Spec, stop: &Stop, progress: &mut Progress) -> Result<Measured, BenchError> {
     let of = crate::lab::cluster::Spec::new(spec.replicas)
-        .map_err(|source| BenchError::System { action: "locate this executable", source })?;
+        .map_err(BenchError::system("locate this executable"))?;
     let mut clusters = start(spec, &of, stop)?;
     let before = statuses(&clusters)?;
     before.iter().try_for_each(|of_group| check_backend(spec.backend, of_group))?;
@@ -98,11 +97,12 @@ pub fn measure(spec: &Spec, stop: &Stop, progress: &mut Progress) -> Result<Meas
     let found = Found { outcomes: &outcomes, converged: &converged, before: &before, after: &after };
     let (problems, errors) = found.problems();
 
-    let rates: Vec<f64> = outcomes.iter().map(rate).collect();
-    let requests: u64 = outcomes.iter().map(|outcome| outcome.requests).sum();
+    let rates: Vec<f64> = outcomes.iter().map(Outcome::rate).collect();
+    let Outcome { requests, checked, latency, .. } =
+        outcomes.iter().cloned().reduce(Outcome::join).expect("there is a group");
     let answered = requests.max(1) as f64;
     // What the groups did in the whole run, whose requests are more than those of the window.
-    let all = outcomes.iter().map(|outcome| outcome.checked).sum::<u64>().max(1) as f64;
+    let all = checked.max(1) as f64;
     let run = GroupsRun {
         backend: spec.backend.as_str().to_owned(),
         groups: spec.groups,
@@ -115,7 +115,7 @@ pub fn measure(spec: &Spec, stop: &Stop, progress: &mut Progress) -> Result<Meas
         errors,
         throughput_rps: round(rates.iter().sum(), 1),
         by_group_rps: rates.iter().map(|rate| round(*rate, 1)).collect(),
-        latency_us: Latency::of(&together(&outcomes)),
+        latency_us: Latency::of(&latency),
         cpu_us_per_request: round(busy.as_secs_f64() * 1e6 / answered, 2),
         foreign_per_request: round(found.grown(looks_at_others) as f64 / all, 2),
         view_changes: found.grown(view_changes),
@@ -189,24 +189,12 @@ pub fn heard_of_others(statuses: &[NodeStatus]) -> u64 {
     statuses.iter().map(count).sum()
 }
 
-fn rate(outcome: &Outcome) -> f64 {
-    if outcome.seconds > 0.0 { outcome.requests as f64 / outcome.seconds } else { 0.0 }
-}
-
-fn together(outcomes: &[Outcome]) -> Histogram<u64> {
-    let mut all = outcomes[0].latency.clone();
-    for outcome in &outcomes[1..] {
-        all.add(&outcome.latency).expect("all have the same bounds");
-    }
-    all
-}
-
 /// What every replica says, by group.
 fn statuses(clusters: &[Cluster]) -> Result<Vec<Vec<NodeStatus>>, BenchError> {
-    let system = |source| BenchError::System { action: "read the counters", source };
+    let system = BenchError::system("read the counters");
     let of = |cluster: &Cluster| {
         let all = run::statuses(cluster)?;
-        check_counters(&all).map_err(system)?;
+        check_counters(&all).map_err(&system)?;
         Ok(all)
     };
     clusters.iter().map(of).collect()
@@ -221,10 +209,7 @@ fn load(
 ) -> Result<(Duration, Vec<Outcome>), BenchError> {
     let load = Load::closed(spec.clients, PAYLOAD_BYTES);
     let length = Duration::from_secs_f64(spec.seconds);
-    let cpu = || {
-        MachineCpu::now()
-            .map_err(|source| BenchError::System { action: "read the machine's CPU time", source })
-    };
+    let cpu = || MachineCpu::now().map_err(BenchError::system("read the machine's CPU time"));
     under_load(clusters, load, stop, progress, |watch| {
         watch.warm_up()?;
         let before = cpu()?;
@@ -247,7 +232,7 @@ mod tests {
             error_samples: Vec::new(),
             retries: 0,
             p99_by_second: Vec::new(),
-            latency: Histogram::new(3).unwrap(),
+            latency: hdrhistogram::Histogram::new(3).unwrap(),
         }
     }
 

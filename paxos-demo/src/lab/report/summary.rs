@@ -67,13 +67,7 @@ pub fn name(backend: &str, offloads: &[String]) -> String {
 
 /// All there are, in order of first appearance.
 pub fn series(runs: &[Run]) -> Vec<Series<'_>> {
-    let mut found: Vec<Series<'_>> = Vec::new();
-    for run in runs {
-        if !found.contains(&Series::of(run)) {
-            found.push(Series::of(run));
-        }
-    }
-    found
+    crate::lab::bench::plan::distinct(runs.iter().map(Series::of))
 }
 
 /// Ratios of one backend to the baseline in one setting.

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use crate::cli::stop::Stop;
 use crate::lab::bench::BenchError;
 use crate::lab::bench::run::check_counters;
-use crate::lab::cluster::{Cluster, ClusterError};
+use crate::lab::cluster::Cluster;
 use electrode_replica::node::process::NodeStatus;
 
 /// How long a quiet moment may be looked for: idle leaders speak twenty times a second, a look takes a few milliseconds,
@@ -80,7 +80,7 @@ impl Cut {
     /// Looks until two looks in a row find nothing changed but what looks themselves change: between them nothing was on
     /// its way.
     pub fn take(cluster: &Cluster, stop: &Stop) -> Result<Self, BenchError> {
-        let system = |action| move |source: io::Error| BenchError::System { action, source };
+        let system = BenchError::system;
         let start = Instant::now();
         let mut never = String::new();
         while start.elapsed() <= PATIENCE {
@@ -88,9 +88,7 @@ impl Cut {
                 Ok(cut) => return Ok(cut),
                 Err(reason) => never = reason,
             }
-            if stop.sleep(Duration::from_millis(7)) {
-                return Err(ClusterError::Interrupted.into());
-            }
+            stop.pause(Duration::from_millis(7))?;
         }
         Err(system("take a consistent snapshot of the counters")(io::Error::new(
             io::ErrorKind::TimedOut,

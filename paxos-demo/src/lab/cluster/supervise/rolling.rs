@@ -100,9 +100,7 @@ impl Supervisor {
                 tell(asker, format!("Waiting, because {obstacle}"))?;
                 told = Some(obstacle);
             }
-            if stop.sleep(LOOK) {
-                return Err(ClusterError::Interrupted);
-            }
+            stop.pause(LOOK)?;
         }
     }
 

@@ -1,0 +1,108 @@
+//! What the comparisons with other systems share: the order of runs, the ratios and the report.
+
+use std::path::Path;
+
+use comfy_table::Table;
+use paxos_demo::bench::table::{grouped, short};
+use paxos_demo::cli::{EXIT_DONE, EXIT_FAILED};
+use paxos_demo::report::{Host, Pairs, Repeat, median};
+use serde::Serialize;
+
+/// Version of the report's schema.
+pub const SCHEMA: u32 = 1;
+/// The headings of the last five [`cells`].
+pub const RATIO_COLUMNS: [&str; 5] = ["ebpf / system", "quartiles", "p50 x", "p99 x", "CPU ratio"];
+
+/// Reads a run's throughput, median latency, p99 latency and CPU time per request.
+pub type Metrics<R> = [fn(&R) -> f64; 4];
+
+/// The systems in the order of this repeat: nobody is always first on a machine that has just rested.
+pub fn turned<S: Clone>(systems: &[S], repeat: usize) -> Vec<S> {
+    let mut order = systems.to_vec();
+    order.rotate_left(repeat % systems.len().max(1));
+    order
+}
+
+/// eBPF / another system, over pairs of adjacent runs.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+pub struct Ratios {
+    /// Repeats that have both.
+    pub pairs: usize,
+    /// Median ratio of requests a second; above 1 is better for eBPF.
+    pub throughput: f64,
+    /// Its quartiles.
+    pub throughput_quartiles: [f64; 2],
+    /// Median ratio of the median latencies; below 1 is better for eBPF.
+    pub p50: f64,
+    /// Median ratio of the 99th percentiles.
+    pub p99: f64,
+    /// Median ratio of CPU a request.
+    pub cpu: f64,
+}
+
+impl Ratios {
+    /// Returns `None` if there are no pairs.
+    pub fn of<R: Repeat>(pairs: &Pairs<'_, R>, [throughput, p50, p99, cpu]: Metrics<R>) -> Option<Self> {
+        Some(Self {
+            pairs: pairs.count(),
+            throughput: pairs.median(throughput)?,
+            throughput_quartiles: pairs.quartiles(throughput)?,
+            p50: pairs.median(p50)?,
+            p99: pairs.median(p99)?,
+            cpu: pairs.median(cpu)?,
+        })
+    }
+}
+
+/// The table cells of one system: the median of each metric, then the ratios.
+pub fn cells<R>(runs: &[&R], metrics: Metrics<R>, ratios: Option<&Ratios>) -> impl Iterator<Item = String> {
+    let medians = metrics.into_iter().zip([grouped, short, short, short]).map(|(metric, format)| {
+        median(&runs.iter().copied().map(metric).collect::<Vec<_>>()).map_or("-".to_owned(), format)
+    });
+    let ratios =
+        ratios.map(|Ratios { throughput, throughput_quartiles: [low, high], p50, p99, cpu, .. }| {
+            let [throughput, p50, p99, cpu] = [throughput, p50, p99, cpu].map(|ratio| format!("{ratio:.2}"));
+            [throughput, format!("{low:.2}-{high:.2}"), p50, p99, cpu]
+        });
+    medians.chain(ratios.unwrap_or_default())
+}
+
+/// `--json`.
+#[derive(Clone, Debug, Serialize)]
+pub struct Report<Run, Ratio> {
+    /// [`SCHEMA`].
+    pub schema: u32,
+    /// Where it was measured.
+    pub host: Host,
+    /// What a reader of the figures must know.
+    pub notes: Vec<String>,
+    /// Every run, in the order in which they ran.
+    pub runs: Vec<Run>,
+    /// Over the runs.
+    pub ratios: Vec<Ratio>,
+}
+
+impl<Run: Serialize, Ratio: Serialize> Report<Run, Ratio> {
+    /// Prints and writes the report. Returns the exit code for `errors` among `checked` responses.
+    pub fn publish(
+        &self,
+        table: &Table,
+        json: Option<&Path>,
+        errors: u64,
+        checked: u64,
+    ) -> Result<u8, String> {
+        println!("{table}");
+        self.notes.iter().for_each(|note| println!("{note}"));
+        if let Some(path) = json {
+            let text = serde_json::to_string_pretty(self).expect("numbers and strings serialise") + "\n";
+            std::fs::write(path, text)
+                .map_err(|error| format!("cannot write {}: {error}", path.display()))?;
+        }
+        if errors > 0 {
+            eprintln!("error: {errors} of {checked} responses were wrong or missing (see above)");
+            return Ok(EXIT_FAILED);
+        }
+        println!("All {checked} responses were correct.");
+        Ok(EXIT_DONE)
+    }
+}

@@ -1,0 +1,82 @@
+//! Runs a scenario: shows its progress, handles Ctrl-C, writes its report and derives the exit code.
+
+use std::path::{Path, PathBuf};
+
+use super::bench::progress::Progress;
+use super::bench::{BenchError, plot, show};
+use super::cluster::ClusterError;
+use super::cluster::ready::write_atomically;
+use super::report::Report;
+use crate::cli::{EXIT_DONE, EXIT_FAILED};
+
+/// What a completed scenario reports.
+#[derive(Default)]
+pub(super) struct Results {
+    pub text: String,
+    pub json: String,
+    /// The directory for charts, and their data.
+    pub plot: Option<(PathBuf, Report)>,
+    /// Any error fails the command.
+    pub errors: Vec<String>,
+    /// The last line of the output if there are no errors.
+    pub success: Option<String>,
+}
+
+/// Runs a scenario of `steps` measurements. Its clusters are gone before the results are printed.
+pub(super) fn run(
+    steps: usize,
+    json: Option<&Path>,
+    scenario: impl FnOnce(&mut Progress) -> Result<Results, BenchError>,
+) -> Result<u8, BenchError> {
+    let results = scenario(&mut Progress::new(steps));
+    results.map_or_else(interrupted, |results| results.publish(json))
+}
+
+/// Turns Ctrl-C into an exit code, and passes other errors on.
+pub(super) fn interrupted(error: BenchError) -> Result<u8, BenchError> {
+    match error {
+        BenchError::Cluster(ClusterError::Interrupted) => {
+            eprintln!("interrupted; all temporary resources were removed");
+            Ok(EXIT_FAILED)
+        }
+        other => Err(other),
+    }
+}
+
+pub(super) fn write(path: &Path, json: &str) -> Result<(), BenchError> {
+    write_atomically(path, json.trim_end())
+        .map_err(|source| BenchError::Write { path: path.to_owned(), source })
+}
+
+/// The error for `count` bad responses, if there were any.
+pub(super) fn bad_responses(count: u64) -> Vec<String> {
+    Vec::from_iter((count > 0).then(|| format!("{count} responses were wrong or missing")))
+}
+
+impl Results {
+    pub fn new(text: String, report: &impl serde::Serialize, errors: Vec<String>) -> Self {
+        let json = serde_json::to_string_pretty(report).expect("numbers and strings serialise");
+        Self { text, json, errors, ..Self::default() }
+    }
+
+    pub fn publish(&self, json: Option<&Path>) -> Result<u8, BenchError> {
+        println!("{}", self.text);
+        if let Some(path) = json {
+            write(path, &self.json)?;
+        }
+        if let Some((directory, report)) = &self.plot {
+            show(&plot::draw(std::slice::from_ref(report), directory)?);
+        }
+        Ok(self.verdict())
+    }
+
+    /// Prints the errors or the success line, and returns the exit code.
+    pub fn verdict(&self) -> u8 {
+        if !self.errors.is_empty() {
+            self.errors.iter().for_each(|error| eprintln!("error: {error}"));
+            return EXIT_FAILED;
+        }
+        self.success.iter().for_each(|line| println!("{line}"));
+        EXIT_DONE
+    }
+}
