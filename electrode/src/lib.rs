@@ -78,7 +78,7 @@
 //! | `ebpf` | yes | the kernel programs; without it, UDP sockets only | clang and libelf to build |
 //! | `cli` | yes | the program `elecctl` | clap, serde_json |
 //! | `tokio` | no | `AsyncEndpoint` | tokio |
-//! | `fabric` | no | virtual hosts | rtnetlink, tokio; root at run time |
+//! | `fabric` | no | virtual hosts | root at run time |
 //! | `simulation` | no | endpoints over a simulated network; for the tests of this project | |
 //!
 //! For the library with eBPF but without `elecctl`, set `default-features = false, features = ["ebpf"]`.
@@ -151,6 +151,8 @@ pub use attach::{PassStub, attach_pass_stub};
 pub use endpoint::AsyncEndpoint;
 pub use endpoint::{Choice, Endpoint, Event, Keeping, Patience, Round};
 pub use error::{Error, Result};
+#[doc(hidden)]
+pub use net::socket::control as udp_offload;
 pub use net::{Direction, Interface, SocketStats, XdpMode, XdpProgram};
 pub use stats::{Stats, Traffic};
 #[doc(inline)]

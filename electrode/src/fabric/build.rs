@@ -7,12 +7,10 @@
 use std::io;
 use std::path::Path;
 
-use tokio::runtime::Runtime;
-
 use super::netlink::{Cable, LOOPBACK_INDEX, Mac, Netlink};
 use super::{
     BRIDGE, Fabric, FabricConfig, FabricError, Family, Host, INTERFACE, NetNs, await_link, host_addr,
-    host_is_ready, netlink, port_name,
+    host_is_ready, port_name,
 };
 
 /// Bridged packets would otherwise run through iptables, where that is loaded: slower, and some are dropped.
@@ -47,12 +45,11 @@ pub(super) fn check(config: &FabricConfig) -> Result<(), FabricError> {
 
 /// Makes a fabric. The calling thread ends up in another namespace: give it one of its own.
 pub(super) fn build(config: FabricConfig) -> Result<Fabric, FabricError> {
-    let runtime = netlink::runtime()?;
     let mut sites = Vec::with_capacity(config.hosts);
     for _ in 0..config.hosts {
-        sites.push(host_site(&runtime, config.family)?);
+        sites.push(host_site(config.family)?);
     }
-    let (switch, switch_netlink) = switch_site(&runtime)?;
+    let (switch, switch_netlink) = switch_site()?;
     let bridge = switch_netlink.add_bridge(BRIDGE, mac(MacOf::Bridge, 0))?;
 
     let mut hosts = Vec::with_capacity(config.hosts);
@@ -85,7 +82,7 @@ pub(super) fn build(config: FabricConfig) -> Result<Fabric, FabricError> {
 }
 
 /// Moves the thread into a new namespace for a host.
-fn host_site(runtime: &Runtime, family: Family) -> Result<(NetNs, Netlink<'_>), FabricError> {
+fn host_site(family: Family) -> Result<(NetNs, Netlink), FabricError> {
     let netns = NetNs::unshare_current_thread()?;
     match family {
         // Quiet: no router solicitations and multicast reports of a family that nobody uses. The
@@ -97,18 +94,18 @@ fn host_site(runtime: &Runtime, family: Family) -> Result<(NetNs, Netlink<'_>), 
             set_sysctl("net/ipv6/conf/default/accept_ra", "0")?;
         }
     }
-    Ok((netns, Netlink::open(runtime)?))
+    Ok((netns, Netlink::open()?))
 }
 
 /// Moves the thread into a new namespace for the switch.
-fn switch_site(runtime: &Runtime) -> Result<(NetNs, Netlink<'_>), FabricError> {
+fn switch_site() -> Result<(NetNs, Netlink), FabricError> {
     let netns = NetNs::unshare_current_thread()?;
     // The switch is no host: its ports have no addresses and send nothing of their own.
     set_sysctl("net/ipv6/conf/default/disable_ipv6", "1")?;
     for name in BRIDGE_NETFILTER {
         set_sysctl(name, "0")?;
     }
-    Ok((netns, Netlink::open(runtime)?))
+    Ok((netns, Netlink::open()?))
 }
 
 /// Sets a switch of the kernel in the namespace of the thread, if there is such a switch:

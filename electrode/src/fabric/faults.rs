@@ -109,8 +109,7 @@ impl Fabric {
 impl Faults {
     /// In the namespace of the switch.
     fn prepare(hosts: usize, mtu: Option<u32>) -> Result<Self, FabricError> {
-        let runtime = netlink::runtime()?;
-        let netlink = netlink::Netlink::open(&runtime)?;
+        let netlink = netlink::Netlink::open()?;
         netlink.add_pair(HOLD, mtu)?;
         // A frame may leave its checksum to the device. What user space reads must have one.
         super::offload::set_tx_checksum(HOLD[0], false)

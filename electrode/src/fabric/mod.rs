@@ -42,7 +42,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::{Duration, Instant};
 
-use rtnetlink::packet_route::AddressFamily;
+use netlink_packet_route::AddressFamily;
 
 pub use self::bpf_fs::BpfFs;
 pub use self::error::FabricError;
@@ -184,8 +184,7 @@ impl Fabric {
     pub fn set_host_link(&self, i: usize, up: bool) -> Result<(), FabricError> {
         self.check_host(i)?;
         self.switch.run(|| {
-            let runtime = netlink::runtime()?;
-            let netlink = Netlink::open(&runtime)?;
+            let netlink = Netlink::open()?;
             netlink.set_link(netlink.index_of(&port_name(i))?, up)?;
             if up { await_link(i, || netlink.port_forwards(&port_name(i))) } else { Ok(()) }
         })??;
@@ -219,7 +218,7 @@ impl Fabric {
     /// without it, too, but the kernel then makes and frees a route for each.
     pub fn with_multicast_routes(self) -> Result<Self, FabricError> {
         if self.config.family == Family::V4 {
-            let route = |netlink: &Netlink<'_>| netlink.route_multicast(netlink.index_of(INTERFACE)?);
+            let route = |netlink: &Netlink| netlink.route_multicast(netlink.index_of(INTERFACE)?);
             (0..self.hosts.len()).try_for_each(|i| self.with_host(i, route))?;
         }
         Ok(self)
@@ -242,17 +241,17 @@ impl Fabric {
     /// Has what leaves host `i` as one (UDP_SEGMENT) cut apart before it leaves, as in front of a network card: each
     /// datagram then meets a hook of its own. Virtual cables carry it whole otherwise.
     pub fn cut_apart(&self, i: usize) -> Result<(), FabricError> {
-        self.with_host(i, |netlink| netlink.set_joined_max(netlink.index_of(INTERFACE)?, 1))
+        self.with_host(i, |netlink| netlink.set_gso_max(INTERFACE, 1))
     }
 
     /// Runs `work` with a connection to host `i`.
     fn with_host(
         &self,
         i: usize,
-        work: impl FnOnce(&Netlink<'_>) -> Result<(), FabricError> + Send,
+        work: impl FnOnce(&Netlink) -> Result<(), FabricError> + Send,
     ) -> Result<(), FabricError> {
         self.check_host(i)?;
-        self.hosts[i].netns.run(|| work(&Netlink::open(&netlink::runtime()?)?))?
+        self.hosts[i].netns.run(|| work(&Netlink::open()?))?
     }
 
     fn check_host(&self, i: usize) -> Result<(), FabricError> {
@@ -294,7 +293,7 @@ fn host_addr(family: Family, i: usize) -> (IpAddr, u8) {
 }
 
 /// Whether a host's interface takes packets and its addresses can be used.
-fn host_is_ready(netlink: &Netlink<'_>) -> Result<bool, FabricError> {
+fn host_is_ready(netlink: &Netlink) -> Result<bool, FabricError> {
     Ok(netlink.is_up(INTERFACE)? && netlink.addresses_are_ready(INTERFACE)?)
 }
 

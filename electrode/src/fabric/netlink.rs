@@ -1,35 +1,30 @@
-//! The few requests to the kernel's routing socket that a fabric needs, one connection a namespace.
+//! The netlink requests that build and change a fabric.
 
+use std::cell::RefCell;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::{AsFd, AsRawFd};
 
-use futures_util::TryStreamExt;
-use rtnetlink::packet_route::AddressFamily;
-use rtnetlink::packet_route::address::{AddressHeaderFlags, AddressMessage};
-use rtnetlink::packet_route::link::{
-    BridgePortState, BridgeStpState, InfoBridgePort, InfoData, InfoPortData, InfoVeth, LinkAttribute,
-    LinkInfo, LinkMessage, State,
+use netlink_packet_core::{NLM_F_ACK, NLM_F_CREATE, NLM_F_DUMP, NLM_F_EXCL, NLM_F_REPLACE};
+use netlink_packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressMessage};
+use netlink_packet_route::link::{
+    BridgePortState, BridgeStpState, InfoBridge, InfoBridgePort, InfoData, InfoKind, InfoPortData, InfoVeth,
+    LinkAttribute, LinkFlags, LinkInfo, LinkMessage, State,
 };
-use rtnetlink::packet_route::neighbour::NeighbourState;
-use rtnetlink::{Handle, LinkBridge, LinkMessageBuilder, LinkUnspec, LinkVeth, RouteMessageBuilder};
-use tokio::runtime::{Builder, Runtime};
+use netlink_packet_route::neighbour::{NeighbourAttribute, NeighbourMessage, NeighbourState};
+use netlink_packet_route::route::{RouteAttribute, RouteHeader, RouteMessage, RouteProtocol, RouteType};
+use netlink_packet_route::{AddressFamily, RouteNetlinkMessage as Message};
 
 use super::{FabricError, NetNs};
+
+const CREATE: u16 = NLM_F_CREATE | NLM_F_EXCL;
+const REPLACE: u16 = NLM_F_CREATE | NLM_F_REPLACE;
 
 /// The loopback interface is the first of every namespace.
 pub(super) const LOOPBACK_INDEX: u32 = 1;
 
 /// A hardware address.
 pub(super) type Mac = [u8; 6];
-
-/// What drives the connections: one thread, no timers.
-pub(super) fn runtime() -> Result<Runtime, FabricError> {
-    Builder::new_current_thread()
-        .enable_io()
-        .build()
-        .map_err(|e| FabricError::kernel("start a runtime for netlink", e))
-}
 
 /// A veth pair of which one end is a port of the switch and the other a host's interface.
 pub(super) struct Cable<'a> {
@@ -43,115 +38,116 @@ pub(super) struct Cable<'a> {
     pub queues: Option<u32>,
 }
 
-/// A connection to one namespace. It stays there whichever namespace its user moves to.
-pub(super) struct Netlink<'r> {
-    runtime: &'r Runtime,
-    handle: Handle,
-}
+/// A netlink socket. It stays in the namespace where it was opened, even if its thread moves on.
+pub(super) struct Netlink(RefCell<crate::net::Netlink>);
 
-impl<'r> Netlink<'r> {
-    /// Connects to the namespace in which the calling thread is.
-    pub fn open(runtime: &'r Runtime) -> Result<Self, FabricError> {
-        let _context = runtime.enter();
-        let (connection, handle, _) =
-            rtnetlink::new_connection().map_err(|e| FabricError::kernel("open a netlink socket", e))?;
-        runtime.spawn(connection);
-        Ok(Self { runtime, handle })
+impl Netlink {
+    pub fn open() -> Result<Self, FabricError> {
+        let socket =
+            crate::net::Netlink::open().map_err(|e| FabricError::kernel("open a netlink socket", e))?;
+        Ok(Self(socket.into()))
+    }
+
+    fn query(&self, message: Message, flags: u16, action: &str) -> Result<Vec<Message>, FabricError> {
+        self.0.borrow_mut().request(message, flags).map_err(|e| FabricError::kernel(action, e))
+    }
+
+    fn change(&self, message: Message, flags: u16, action: &str) -> Result<(), FabricError> {
+        self.query(message, flags | NLM_F_ACK, action).map(drop)
+    }
+
+    fn add_link(&self, name: &str, mut link: LinkMessage, data: InfoData) -> Result<(), FabricError> {
+        let (kind, module) = match data {
+            InfoData::Bridge(_) => (InfoKind::Bridge, "bridge"),
+            _ => (InfoKind::Veth, "veth"),
+        };
+        link.attributes.push(LinkAttribute::LinkInfo(vec![LinkInfo::Kind(kind), LinkInfo::Data(data)]));
+        let added = self.0.borrow_mut().request(Message::NewLink(link), CREATE | NLM_F_ACK);
+        added.map(drop).map_err(|e| FabricError::link(format!("add {module} {name}"), module, e))
     }
 
     /// Adds a bridge that forwards at once, floods multicast and takes part in no protocol.
     pub fn add_bridge(&self, name: &str, mac: Mac) -> Result<u32, FabricError> {
-        let bridge = LinkBridge::new(name)
-            .stp_state(BridgeStpState::Disabled)
-            .forward_delay(0)
-            .mcast_snooping(false)
-            // Given, or it would follow the smallest address among the ports as they come and go.
-            .address(mac.to_vec())
-            .up()
-            .build();
-        let added = self.runtime.block_on(self.handle.link().add(bridge).execute());
-        added.map_err(|e| FabricError::link(format!("add bridge {name}"), "bridge", io_error(e)))?;
+        let options = vec![
+            InfoBridge::StpState(BridgeStpState::Disabled),
+            InfoBridge::ForwardDelay(0),
+            InfoBridge::MulticastSnooping(false),
+        ];
+        // Without an address of its own, a bridge takes the smallest one among its current ports.
+        let bridge = named(name, [LinkAttribute::Address(mac.to_vec())]);
+        self.add_link(name, with_state(bridge, true), InfoData::Bridge(options))?;
         self.index_of(name)
     }
 
-    /// Adds a cable in one request, so that no end of it is ever in a third namespace. The end in the switch
-    /// is up, the host's is not: the kernel opens no end before both exist.
+    /// Adds a veth pair in one request, so that neither end is ever in a third namespace. Only the switch's
+    /// end is up, because the kernel opens no end before both exist.
     pub fn add_cable(&self, cable: &Cable<'_>) -> Result<(), FabricError> {
-        let mut far = LinkMessageBuilder::<LinkUnspec>::new()
-            .name(cable.interface)
-            .address(cable.host_mac.to_vec())
-            .setns_by_fd(cable.host.as_fd().as_raw_fd());
-        let mut near = LinkVeth::new(cable.port, cable.interface)
-            .address(cable.port_mac.to_vec())
-            .controller(cable.bridge)
-            .up();
-        if let Some(mtu) = cable.mtu {
-            (far, near) = (far.mtu(mtu), near.mtu(mtu));
-        }
-        if let Some(queues) = cable.queues {
-            let [tx, rx] = [LinkAttribute::NumTxQueues(queues), LinkAttribute::NumRxQueues(queues)];
-            far = far.append_extra_attribute(tx.clone()).append_extra_attribute(rx.clone());
-            near = near.append_extra_attribute(tx).append_extra_attribute(rx);
-        }
-        let near = near.set_info_data(InfoData::Veth(InfoVeth::Peer(far.build()))).build();
-        let added = self.runtime.block_on(self.handle.link().add(near).execute());
-        added.map_err(|e| FabricError::link(format!("add veth {}", cable.port), "veth", io_error(e)))
+        use LinkAttribute::{Address, Controller, Mtu, NetNsFd, NumRxQueues, NumTxQueues};
+        let end = |name, mac: Mac, location| {
+            let sizes = [cable.mtu.map(Mtu), cable.queues.map(NumTxQueues), cable.queues.map(NumRxQueues)];
+            named(name, sizes.into_iter().flatten().chain([Address(mac.to_vec()), location]))
+        };
+        let host = end(cable.interface, cable.host_mac, NetNsFd(cable.host.as_fd().as_raw_fd()));
+        let port = end(cable.port, cable.port_mac, Controller(cable.bridge));
+        self.add_link(cable.port, with_state(port, true), InfoData::Veth(InfoVeth::Peer(host)))
     }
 
-    /// Adds a cable with both ends in this namespace, both up.
+    /// Adds a veth pair with both ends in this namespace, both up.
     #[cfg(feature = "ebpf")]
     pub fn add_pair(&self, names: [&str; 2], mtu: Option<u32>) -> Result<(), FabricError> {
-        let mut far = LinkMessageBuilder::<LinkUnspec>::new().name(names[1]);
-        let mut near = LinkVeth::new(names[0], names[1]);
-        if let Some(mtu) = mtu {
-            (far, near) = (far.mtu(mtu), near.mtu(mtu));
-        }
-        let near = near.set_info_data(InfoData::Veth(InfoVeth::Peer(far.build()))).build();
-        let added = self.runtime.block_on(self.handle.link().add(near).execute());
-        added.map_err(|e| FabricError::link(format!("add veth {}", names[0]), "veth", io_error(e)))?;
+        let [near, far] = names.map(|name| named(name, mtu.map(LinkAttribute::Mtu)));
+        self.add_link(names[0], near, InfoData::Veth(InfoVeth::Peer(far)))?;
         names.into_iter().try_for_each(|name| self.set_link(self.index_of(name)?, true))
     }
 
     /// Sets a link administratively up or down.
     pub fn set_link(&self, index: u32, up: bool) -> Result<(), FabricError> {
-        let change = LinkUnspec::new_with_index(index);
-        let change = if up { change.up() } else { change.down() }.build();
-        let changed = self.runtime.block_on(self.handle.link().change(change).execute());
-        let word = if up { "up" } else { "down" };
-        changed.map_err(|e| FabricError::kernel(format!("set link {index} {word}"), io_error(e)))
+        let mut link = with_state(LinkMessage::default(), up);
+        link.header.index = index;
+        self.change(
+            Message::SetLink(link),
+            0,
+            &format!("set link {index} {}", if up { "up" } else { "down" }),
+        )
     }
 
-    /// Has the stack cut apart, before the interface, what would leave it as so many datagrams in one at most.
-    pub fn set_joined_max(&self, index: u32, datagrams: u32) -> Result<(), FabricError> {
-        let change = LinkUnspec::new_with_index(index)
-            .append_extra_attribute(LinkAttribute::GsoMaxSegs(datagrams))
-            .build();
-        let changed = self.runtime.block_on(self.handle.link().change(change).execute());
-        changed.map_err(|e| {
-            FabricError::kernel(
-                format!("set the GSO limit of link {index} to {datagrams} segments"),
-                io_error(e),
-            )
-        })
+    /// Has the stack segment GSO batches of more than `segments` before they reach the interface.
+    pub fn set_gso_max(&self, name: &str, segments: u32) -> Result<(), FabricError> {
+        let link = named(name, [LinkAttribute::GsoMaxSegs(segments)]);
+        self.change(Message::SetLink(link), 0, &format!("set the GSO limit of {name} to {segments} segments"))
     }
 
     /// Gives an interface an address that can be used at once.
     pub fn add_address(&self, index: u32, address: IpAddr, prefix_len: u8) -> Result<(), FabricError> {
-        let mut request = self.handle.address().add(index, address, prefix_len);
-        if address.is_ipv6() {
+        let mut entry = AddressMessage::default();
+        (entry.header.family, entry.header.index, entry.header.prefix_len) =
+            (family(address), index, prefix_len);
+        entry.attributes = vec![AddressAttribute::Address(address), AddressAttribute::Local(address)];
+        match address {
+            IpAddr::V4(ip) => {
+                let broadcast = ip | Ipv4Addr::from(u32::MAX >> prefix_len);
+                entry.attributes.push(AddressAttribute::Broadcast(broadcast));
+            }
             // Otherwise it stays tentative for a second of duplicate address detection.
-            request.message_mut().header.flags |= AddressHeaderFlags::Nodad;
+            IpAddr::V6(_) => entry.header.flags |= AddressHeaderFlags::Nodad,
         }
-        let added = self.runtime.block_on(request.execute());
-        added.map_err(|e| FabricError::kernel(format!("add address {address}/{prefix_len}"), io_error(e)))
+        self.change(Message::NewAddress(entry), CREATE, &format!("add address {address}/{prefix_len}"))
     }
 
-    /// Routes all IPv4 multicast by an interface.
+    /// Routes all IPv4 multicast through an interface.
     pub fn route_multicast(&self, index: u32) -> Result<(), FabricError> {
-        let all = RouteMessageBuilder::<Ipv4Addr>::new().destination_prefix(Ipv4Addr::new(224, 0, 0, 0), 4);
-        let request = self.handle.route().add(all.output_interface(index).build()).replace();
-        let added = self.runtime.block_on(request.execute());
-        added.map_err(|e| FabricError::kernel("add a route for multicast", io_error(e)))
+        let mut route = RouteMessage::default();
+        route.header = RouteHeader {
+            address_family: AddressFamily::Inet,
+            destination_prefix_length: 4,
+            table: RouteHeader::RT_TABLE_MAIN,
+            protocol: RouteProtocol::Static,
+            kind: RouteType::Unicast,
+            ..route.header
+        };
+        let multicast = IpAddr::from([224, 0, 0, 0]);
+        route.attributes = vec![RouteAttribute::Destination(multicast.into()), RouteAttribute::Oif(index)];
+        self.change(Message::NewRoute(route), REPLACE, "add a route for multicast")
     }
 
     /// The number of the interface with this name.
@@ -163,20 +159,6 @@ impl<'r> Netlink<'r> {
     pub fn is_up(&self, name: &str) -> Result<bool, FabricError> {
         let link = self.link(name)?;
         Ok(link.attributes.iter().any(|a| matches!(a, LinkAttribute::OperState(State::Up))))
-    }
-
-    /// Whether an interface has addresses and all of them can be used: even without duplicate address
-    /// detection an IPv6 address is tentative until the kernel's work queue has looked at it.
-    pub fn addresses_are_ready(&self, name: &str) -> Result<bool, FabricError> {
-        let index = self.index_of(name)?;
-        let request = self.handle.address().get().set_link_index_filter(index).execute();
-        let found: Result<Vec<_>, _> = self.runtime.block_on(request.try_collect());
-        let found =
-            found.map_err(|e| FabricError::kernel(format!("list addresses of {name}"), io_error(e)))?;
-        // The kernel may leave the filter to us.
-        let own: Vec<_> = found.iter().filter(|address| address.header.index == index).collect();
-        let is_tentative = |a: &&AddressMessage| a.header.flags.contains(AddressHeaderFlags::Tentative);
-        Ok(!own.is_empty() && !own.iter().any(is_tentative))
     }
 
     /// Whether a port of a bridge is up and forwards.
@@ -194,56 +176,66 @@ impl<'r> Netlink<'r> {
         }))
     }
 
-    /// Forgets what an interface learned about its neighbours; permanent entries stay.
-    pub fn flush_neighbours(&self, index: u32, family: AddressFamily) -> Result<(), FabricError> {
-        let flushed = self.runtime.block_on(async {
-            let request = self.handle.neighbours().get().set_address_family(family);
-            let known: Vec<_> = request.execute().try_collect().await?;
-            for neighbour in known {
-                let header = &neighbour.header;
-                if header.ifindex != index
-                    || matches!(header.state, NeighbourState::Permanent | NeighbourState::Noarp)
-                {
-                    continue;
-                }
-                match self.handle.neighbours().del(neighbour).execute().await {
-                    // It went by itself meanwhile.
-                    Err(e) if io_errno(&e) == Some(libc::ENOENT) => {}
-                    other => other?,
-                }
-            }
-            Ok(())
+    /// Whether an interface has addresses and all of them can be used: even without duplicate address
+    /// detection an IPv6 address is tentative until the kernel's work queue has looked at it.
+    pub fn addresses_are_ready(&self, name: &str) -> Result<bool, FabricError> {
+        let index = self.index_of(name)?;
+        let all = self.query(Message::GetAddress(Default::default()), NLM_F_DUMP, "list addresses")?;
+        let flags = all.iter().filter_map(|message| match message {
+            Message::NewAddress(entry) if entry.header.index == index => Some(entry.header.flags),
+            _ => None,
         });
-        flushed.map_err(|e| FabricError::kernel(format!("flush neighbours of link {index}"), io_error(e)))
+        Ok(flags.reduce(|a, b| a | b).is_some_and(|flags| !flags.contains(AddressHeaderFlags::Tentative)))
     }
 
-    /// Tells an interface the hardware address of a neighbour for good.
+    /// Forgets what an interface learned about its neighbours; permanent entries stay.
+    pub fn flush_neighbours(&self, index: u32, family: AddressFamily) -> Result<(), FabricError> {
+        let action = format!("flush neighbours of link {index}");
+        for message in self.query(Message::GetNeighbour(Default::default()), NLM_F_DUMP, &action)? {
+            if let Message::NewNeighbour(entry) = message
+                && (entry.header.ifindex, entry.header.family) == (index, family)
+                && !matches!(entry.header.state, NeighbourState::Permanent | NeighbourState::Noarp)
+                && let Err(error) = self.0.borrow_mut().request(Message::DelNeighbour(entry), NLM_F_ACK)
+                // The entry may have expired in the meantime.
+                && error.kind() != io::ErrorKind::NotFound
+            {
+                return Err(FabricError::kernel(action, error));
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds a permanent neighbour entry.
     pub fn add_neighbour(&self, index: u32, address: IpAddr, mac: Mac) -> Result<(), FabricError> {
-        let request = self.handle.neighbours().add(index, address).link_layer_address(&mac).replace();
-        let added = self.runtime.block_on(request.execute());
-        added.map_err(|e| FabricError::kernel(format!("add neighbour {address}"), io_error(e)))
+        use NeighbourAttribute::{Destination, LinkLayerAddress};
+        let mut entry = NeighbourMessage::default();
+        (entry.header.family, entry.header.ifindex) = (family(address), index);
+        entry.header.state = NeighbourState::Permanent;
+        entry.attributes = vec![Destination(address.into()), LinkLayerAddress(mac.to_vec())];
+        self.change(Message::NewNeighbour(entry), REPLACE, &format!("add neighbour {address}"))
     }
 
     fn link(&self, name: &str) -> Result<LinkMessage, FabricError> {
-        let request = self.handle.link().get().match_name(name.to_string()).execute();
-        let found = self.runtime.block_on(async { std::pin::pin!(request).try_next().await });
-        let describe = |cause| FabricError::kernel(format!("find link {name}"), cause);
-        found
-            .map_err(|e| describe(io_error(e)))?
-            .ok_or_else(|| describe(io::Error::from_raw_os_error(libc::ENODEV)))
+        let action = format!("find link {name}");
+        match self.query(Message::GetLink(named(name, [])), 0, &action)?.pop() {
+            Some(Message::NewLink(link)) => Ok(link),
+            _ => Err(FabricError::kernel(action, io::Error::from_raw_os_error(libc::ENODEV))),
+        }
     }
 }
 
-fn io_errno(error: &rtnetlink::Error) -> Option<i32> {
-    match error {
-        rtnetlink::Error::NetlinkError(message) => message.to_io().raw_os_error(),
-        _ => None,
-    }
+fn named(name: &str, attributes: impl IntoIterator<Item = LinkAttribute>) -> LinkMessage {
+    let mut link = LinkMessage::default();
+    link.attributes = attributes.into_iter().chain([LinkAttribute::IfName(name.into())]).collect();
+    link
 }
 
-fn io_error(error: rtnetlink::Error) -> io::Error {
-    match io_errno(&error) {
-        Some(errno) => io::Error::from_raw_os_error(errno),
-        None => io::Error::other(error),
-    }
+fn with_state(mut link: LinkMessage, up: bool) -> LinkMessage {
+    link.header.flags.set(LinkFlags::Up, up);
+    link.header.change_mask = LinkFlags::Up;
+    link
+}
+
+fn family(address: IpAddr) -> AddressFamily {
+    if address.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 }
 }

@@ -1,7 +1,7 @@
 //! A UDP socket that sends and receives in batches (sendmmsg, recvmmsg), or one by one as the paper's
 //! baseline does.
 
-mod control;
+pub mod control;
 mod courier;
 mod inbox;
 mod joining;

@@ -6,6 +6,8 @@ use std::ops::Range;
 use std::os::fd::AsRawFd;
 use std::time::Duration;
 
+use electrode::udp_offload::{Control, cut_into, make_room, segment_of, take_joined};
+
 use super::Look;
 use crate::client::is_passing;
 
@@ -13,17 +15,10 @@ use crate::client::is_passing;
 const BATCH_MAX: usize = 64;
 /// Bytes of such a piece at most.
 const JOINED_BYTES_MAX: usize = 60_000;
-/// Room for a control message with the length of a segment: two bytes in sending, four in receiving.
-const CONTROL_BYTES: usize = 24;
 /// Room for one datagram: more than an MTU of 1500 carries. A longer one is cut, and no longer parses.
 const DATAGRAM_BYTES: usize = 1536;
 /// Room for what the stack hands over as one, where it does.
 const RECEIVED_BYTES: usize = 1 << 16;
-
-/// A control message that holds one number, aligned as the kernel wants it.
-#[repr(C, align(8))]
-#[derive(Copy, Clone)]
-struct Control([u8; CONTROL_BYTES]);
 
 /// The socket and its buffers.
 pub struct BatchSocket {
@@ -45,7 +40,7 @@ impl BatchSocket {
     pub fn new(socket: UdpSocket, batch: usize) -> Self {
         let batch = batch.clamp(1, BATCH_MAX);
         // What left as one is received as one (UDP_GRO, Linux 5.0).
-        let room = if takes_joined(&socket) { RECEIVED_BYTES } else { DATAGRAM_BYTES };
+        let room = if take_joined(socket.as_raw_fd(), true) { RECEIVED_BYTES } else { DATAGRAM_BYTES };
         Self {
             socket,
             buffer: vec![0; room * batch],
@@ -53,7 +48,7 @@ impl BatchSocket {
             datagrams: Vec::with_capacity(batch),
             headers: Vec::with_capacity(BATCH_MAX),
             vectors: Vec::with_capacity(BATCH_MAX),
-            controls: vec![Control([0; CONTROL_BYTES]); BATCH_MAX],
+            controls: vec![Control::default(); BATCH_MAX],
             joining: true,
         }
     }
@@ -101,8 +96,7 @@ impl BatchSocket {
         self.headers.clear();
         self.headers.extend(self.vectors.chunks_mut(1).map(header_of));
         for (header, control) in self.headers.iter_mut().zip(&mut self.controls) {
-            header.msg_hdr.msg_control = (&raw mut control.0).cast();
-            header.msg_hdr.msg_controllen = CONTROL_BYTES;
+            make_room(&mut header.msg_hdr, control);
         }
         self.datagrams.clear();
         // SAFETY: every header points to one iovec and one control buffer, and the iovec to a part of the buffer of its
@@ -122,7 +116,8 @@ impl BatchSocket {
         }
         for (i, header) in self.headers[..received as usize].iter().enumerate() {
             let (from, to) = (i * self.room, i * self.room + header.msg_len as usize);
-            let segment = segment_of(&header.msg_hdr).unwrap_or(self.room).max(1);
+            // SAFETY: the header was just received, and its control buffer is in `self`.
+            let segment = unsafe { segment_of(&header.msg_hdr) }.unwrap_or(self.room).max(1);
             self.datagrams
                 .extend((from..to.max(from + 1)).step_by(segment).map(|at| at..to.min(at + segment)));
         }
@@ -198,34 +193,6 @@ impl BatchSocket {
     }
 }
 
-/// Asks for what came together to be handed over together; whether the kernel does.
-fn takes_joined(socket: &UdpSocket) -> bool {
-    let one: libc::c_int = 1;
-    // SAFETY: a pointer to an int and its size.
-    let set = unsafe {
-        libc::setsockopt(
-            socket.as_raw_fd(),
-            libc::SOL_UDP,
-            libc::UDP_GRO,
-            (&raw const one).cast(),
-            size_of::<libc::c_int>() as libc::socklen_t,
-        )
-    };
-    set == 0
-}
-
-/// Length of the datagrams that were handed over as one, the last of which may be shorter; `None`: it is one.
-fn segment_of(header: &libc::msghdr) -> Option<usize> {
-    // SAFETY: the kernel has written whole control messages into the buffer that the header names, and its length.
-    unsafe {
-        let message = libc::CMSG_FIRSTHDR(header);
-        let ours = !message.is_null()
-            && (*message).cmsg_level == libc::SOL_UDP
-            && (*message).cmsg_type == libc::UDP_GRO;
-        ours.then(|| libc::CMSG_DATA(message).cast::<libc::c_int>().read_unaligned() as usize)
-    }
-}
-
 /// How many of these leave as one: those of the length of the first, and one that is shorter.
 fn joined(vectors: &[libc::iovec]) -> usize {
     let segment = vectors[0].iov_len;
@@ -241,20 +208,6 @@ fn joined(vectors: &[libc::iovec]) -> usize {
         }
     }
     n
-}
-
-/// Has the stack cut a message into datagrams of `segment` bytes.
-fn cut_into(header: &mut libc::msghdr, control: &mut Control, segment: u16) {
-    header.msg_control = (&raw mut control.0).cast();
-    header.msg_controllen = CONTROL_BYTES;
-    // SAFETY: the control buffer is aligned for a cmsghdr and holds one with two bytes of data, as the header says.
-    unsafe {
-        let message = libc::CMSG_FIRSTHDR(header);
-        (*message).cmsg_level = libc::SOL_UDP;
-        (*message).cmsg_type = libc::UDP_SEGMENT;
-        (*message).cmsg_len = libc::CMSG_LEN(size_of::<u16>() as u32) as usize;
-        libc::CMSG_DATA(message).cast::<u16>().write_unaligned(segment);
-    }
 }
 
 /// One datagram of all these.

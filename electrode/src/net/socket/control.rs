@@ -9,10 +9,10 @@ const CONTROL_BYTES: usize = 24;
 /// A control message that holds one number, aligned as the kernel wants it.
 #[repr(C, align(8))]
 #[derive(Copy, Clone, Default)]
-pub(super) struct Control([u8; CONTROL_BYTES]);
+pub struct Control([u8; CONTROL_BYTES]);
 
 /// Has the stack cut a message into datagrams of `segment` bytes (UDP_SEGMENT).
-pub(super) fn cut_into(header: &mut libc::msghdr, control: &mut Control, segment: u16) {
+pub fn cut_into(header: &mut libc::msghdr, control: &mut Control, segment: u16) {
     make_room(header, control);
     // SAFETY: the control buffer is aligned for a cmsghdr and holds one with two bytes of data, as the header says.
     unsafe {
@@ -25,13 +25,17 @@ pub(super) fn cut_into(header: &mut libc::msghdr, control: &mut Control, segment
 }
 
 /// Lets a message bring a control message.
-pub(super) fn make_room(header: &mut libc::msghdr, control: &mut Control) {
+pub fn make_room(header: &mut libc::msghdr, control: &mut Control) {
     header.msg_control = (&raw mut control.0).cast();
     header.msg_controllen = CONTROL_BYTES;
 }
 
 /// Length of the datagrams that were handed over as one, the last of which may be shorter; `None`: it is one.
-pub(super) fn segment_of(header: &libc::msghdr) -> Option<usize> {
+///
+/// # Safety
+///
+/// A receive call must have filled in `header`, and its control buffer must still be valid.
+pub unsafe fn segment_of(header: &libc::msghdr) -> Option<usize> {
     // SAFETY: the kernel has written whole control messages into the buffer that the header names, and its length.
     unsafe {
         let message = libc::CMSG_FIRSTHDR(header);
@@ -44,7 +48,7 @@ pub(super) fn segment_of(header: &libc::msghdr) -> Option<usize> {
 }
 
 /// Asks for what came together to be handed over together, or no more (UDP_GRO, Linux 5.0); whether the kernel does.
-pub(super) fn take_joined(fd: RawFd, joined: bool) -> bool {
+pub fn take_joined(fd: RawFd, joined: bool) -> bool {
     let joined = libc::c_int::from(joined);
     // SAFETY: a pointer to an int and its size.
     let set = unsafe {

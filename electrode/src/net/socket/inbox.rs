@@ -125,7 +125,8 @@ impl Ring {
         for (i, message) in messages[..got as usize].iter().enumerate() {
             let bytes = message.msg_len as usize;
             let cut = message.msg_hdr.msg_flags & libc::MSG_TRUNC != 0;
-            let segment = if joined { control::segment_of(&message.msg_hdr) } else { None };
+            // SAFETY: the header was just received, and its control buffer is in `self`.
+            let segment = if joined { unsafe { control::segment_of(&message.msg_hdr) } } else { None };
             self.names[i].bytes = message.msg_hdr.msg_namelen;
             oversized += self.part(i, bytes, segment.unwrap_or(bytes), cut);
         }
