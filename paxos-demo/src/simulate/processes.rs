@@ -397,6 +397,7 @@ pub(super) fn step(shared: &Shared, node: usize) {
             lock(shared).wish = None;
         }
         let sleep = driver.step()?;
+        driver.replica().check_invariants();
         let sleeps = sleep.filter(|(_, patience)| driver.endpoint_mut().arm(*patience));
         Ok::<_, DriverError>(sleeps.map(|(timeout, _)| timeout.as_nanos() as u64))
     }));

@@ -1,16 +1,13 @@
 //! What a replica wants done: the outputs of the core, carried out by the driver in order.
 
-use crate::core::arena::Arena;
 use crate::core::log::{LogEntry, NotContiguous};
 use crate::core::news::{About, News};
 use crate::core::past::Past;
 use crate::core::snapshot::Snapshot;
-use crate::core::tally::Tally;
-use crate::wire::message::{ClientReply, MessageError};
+use crate::wire::message::MessageError;
 use crate::wire::peer::{PeerMessage, Refusal};
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
-use std::collections::VecDeque;
 use std::net::SocketAddr;
 use thiserror::Error;
 
@@ -403,54 +400,4 @@ pub enum BatchFlaw {
     /// More or fewer entries than ops.
     #[error("the entry count does not match the op range")]
     Count,
-}
-
-/// Queue of outputs, and the memory of encoded replies.
-#[derive(Debug, Default)]
-pub(super) struct Outbox {
-    actions: VecDeque<Action>,
-    replies: Arena,
-    pub(super) tally: Tally,
-}
-
-impl Outbox {
-    pub(super) fn push(&mut self, action: Action) {
-        self.actions.push_back(action);
-    }
-
-    pub(super) fn pop(&mut self) -> Option<Action> {
-        self.actions.pop_front()
-    }
-
-    /// The next batch to be appended, if no other log is to be installed before it.
-    pub(super) fn next_logged(&mut self) -> Option<LogEntry> {
-        let is_of_log = |action: &Action| matches!(action, Action::LogAppend(_) | Action::InstallLog { .. });
-        let at = self.actions.iter().position(is_of_log)?;
-        if matches!(self.actions[at], Action::InstallLog { .. }) {
-            return None;
-        }
-        match self.actions.remove(at) {
-            Some(Action::LogAppend(entry)) => Some(entry),
-            _ => None,
-        }
-    }
-
-    pub(super) fn is_empty(&self) -> bool {
-        self.actions.is_empty()
-    }
-
-    pub(super) fn send(&mut self, to: ReplicaId, message: PeerMessage) {
-        self.push(Action::Send { to, message });
-    }
-
-    pub(super) fn reply(&mut self, to: SocketAddr, reply: &ClientReply<'_>) {
-        self.tally.note(reply);
-        self.message(to, reply.encoded_bytes(), |out| reply.encode(out));
-    }
-
-    /// A datagram for a client, of at most `bytes_max`.
-    pub(super) fn message(&mut self, to: SocketAddr, bytes_max: usize, write: impl FnOnce(&mut BytesMut)) {
-        let bytes = self.replies.build(bytes_max, write);
-        self.push(Action::Reply { to, bytes });
-    }
 }

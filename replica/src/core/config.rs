@@ -223,6 +223,11 @@ impl ReplicaConfig {
         self.resend_ns.min(self.leader_timeout_ns / 4).max(1)
     }
 
+    /// The lease grant that a leader may rely on. It is shorter than `vow_ns`, because the kernel programs use a coarse clock.
+    pub(super) fn announced_grant_ns(&self) -> u64 {
+        self.vow_ns.saturating_sub(self.clock_step_ns)
+    }
+
     /// Bytes of a snapshot that fit a datagram.
     pub fn chunk_bytes(&self) -> usize {
         self.payload_bytes_max - PEER_MESSAGE_ROOM

@@ -4,8 +4,8 @@
 //! first send (L6), and the kernel's duplicate check (F8) relies on it. The prefix that nobody will ask for
 //! any more is forgotten, whole batches at a time.
 
-use crate::core::Electorate;
 use crate::wire::batch;
+use crate::wire::voters::Electorate;
 use bytes::Bytes;
 use electrode::types::{OpNumber, View};
 use std::collections::VecDeque;

@@ -1,141 +1,239 @@
-//! What another member says goes to whom it concerns, if it counts.
+//! Validates and dispatches the messages of other members.
 
-use super::fetch::Chunk;
+use electrode::types::{ReplicaId, View};
+
 use super::log::LogEntry;
-use super::{CHANGEABLE, Replica, Role};
+use super::membership::Membership;
+use super::peers::Greeting;
+use super::plant::Plant;
+use super::transfer::{Chunk, Donor, Fetch};
+use super::{Context, Departure, Electorate, Intent, Replica, Role};
 use crate::machine::StateMachine;
-use crate::wire::peer::PeerMessage;
-use electrode::types::ReplicaId;
+use crate::wire::compat;
+use crate::wire::peer::{PeerMessage, ViewStart};
 
 impl<M: StateMachine> Replica<M> {
-    /// A member said something that it had not said before: it can be heard now. An old message that arrives once
-    /// more, or late, is none of that.
+    /// A member has sent something that is neither a replay nor reordered.
     pub fn on_member_heard(&mut self, now: u64, from: ReplicaId, incarnation: u32) {
-        self.advance(now);
-        self.is_heard(from);
-        if let Role::Leader(leader) = &mut self.role
-            && self.formation.incarnation(from) == Some(incarnation)
-        {
-            leader.contact.hear(self.now, from);
-        }
+        self.ctx.advance(now);
+        self.peers.on_heard(&mut self.ctx, &self.state, from, incarnation);
     }
 
-    /// A message arrived that is not its sender's newest: doubled, overtaken, or sent again by somebody who kept it
-    /// (U9). What is of its moment does not count.
+    /// A message arrived that is duplicated, reordered or replayed (U9). It counts only if it cannot be outdated.
     pub fn on_old_message(&mut self, now: u64, from: ReplicaId, incarnation: u32, message: PeerMessage) {
         if message.is_of_its_moment() {
-            self.counters.ignored += 1;
+            self.ctx.ignore()
         } else {
-            self.on_peer_message(now, from, incarnation, message);
+            self.on_peer_message(now, from, incarnation, message)
         }
     }
 
-    /// A message of another member arrived; `from` and `incarnation` are those of the packet's header.
+    /// A member's message arrived. `from` and `incarnation` come from the packet's header.
     pub fn on_peer_message(&mut self, now: u64, from: ReplicaId, incarnation: u32, message: PeerMessage) {
-        self.advance(now);
-        let stranger = from.index() >= self.config.everybody() || from == self.config.me || incarnation == 0;
-        if stranger
-            || self.is_vain(from, &message)
-            || matches!(self.role, Role::Stopped)
-            || !message.is_plausible(self.view)
+        let Self { ctx, state, peers, handshake, .. } = self;
+        ctx.advance(now);
+        let is_peer = peers.contains(from) && from != ctx.config.me && incarnation != 0;
+        if !is_peer
+            || state.role() == Role::Stopped
+            || handshake.is_out_of_turn(ctx, state, from, &message)
+            || !message.is_plausible(state.view())
         {
-            self.counters.ignored += 1;
-            return;
+            return ctx.ignore();
         }
+        let (own, is_admitted) = (ctx.config.incarnation, peers[from].incarnation() == Some(incarnation));
+        let greeting = |config_hash, storage_id, is_welcome| Greeting {
+            from,
+            incarnation,
+            config_hash,
+            storage_id,
+            is_welcome,
+        };
         match message {
-            PeerMessage::Hello { config_hash, born } => {
-                self.on_hello(from, incarnation, config_hash, born);
-            }
-            PeerMessage::Welcome { config_hash, incarnation: mine, born } => {
-                self.on_welcome(from, incarnation, config_hash, mine, born);
-            }
-            PeerMessage::Refused { incarnation: mine, reason } => {
-                self.on_refused(from, incarnation, mine, reason);
-            }
-            PeerMessage::Met { incarnation: mine, life, in_view, held }
-                if mine == self.config.incarnation =>
+            // These were meant for an earlier incarnation of this replica.
+            PeerMessage::Welcome { incarnation, .. }
+            | PeerMessage::Refused { incarnation, .. }
+            | PeerMessage::Met { incarnation, .. }
+                if incarnation != own =>
             {
-                self.on_met(from, life, in_view, held);
+                ctx.ignore()
             }
+            PeerMessage::Hello { config_hash, born } => self.on_greeting(greeting(config_hash, born, false)),
+            PeerMessage::Welcome { config_hash, born, .. } => {
+                self.on_greeting(greeting(config_hash, born, true))
+            }
+            PeerMessage::Refused { reason, .. } => peers.on_refused(ctx, state, from, incarnation, reason),
+            PeerMessage::Met { life, in_view, held, .. } => {
+                if let Some(view) = handshake.detect_rollback(ctx, state, life, in_view, held) {
+                    self.freeze_for(Intent::Recover { view });
+                }
+                self.ctx.send(from, PeerMessage::Remembers { life });
+                self.ctx.send_hello(from);
+            }
+            PeerMessage::Remembers { life } => peers.on_remembers(ctx, state, from, incarnation, life),
             PeerMessage::Founding { number, answers, asks } => {
-                self.on_founding(from, incarnation, number, answers, asks);
+                peers.on_cluster_id(from, incarnation, number, answers == own);
+                let from_leader = is_admitted && state.follows(from, state.view());
+                handshake.adopt_cluster_id(ctx, state, peers, if from_leader { number } else { 0 });
+                if asks {
+                    ctx.send(
+                        from,
+                        PeerMessage::Founding {
+                            number: state.past().founding(),
+                            answers: incarnation,
+                            asks: false,
+                        },
+                    );
+                }
             }
-            PeerMessage::Remembers { life } => self.on_remembers(from, incarnation, life),
-            // Said when they meet, which each of the two learns at its own time.
-            PeerMessage::Host { unix_ms, state_bytes }
-                if self.formation.incarnation(from).is_none_or(|known| known == incarnation) =>
-            {
-                self.on_host(from, unix_ms, state_bytes);
-            }
-            PeerMessage::Reach { payload_bytes }
-                if self.formation.incarnation(from).is_none_or(|known| known == incarnation) =>
-            {
-                self.on_reach(from, payload_bytes);
-            }
-            PeerMessage::Vow { ns } => self.vows.set(from, incarnation, ns),
-            PeerMessage::Trains => self.trains.set(from, incarnation, ()),
-            PeerMessage::Voters { who, members } => self.on_voters(from, incarnation, who, members),
-            // What follows is only for those who introduced themselves: a late message of an earlier life
-            // says nothing about this one.
-            _ if self.formation.incarnation(from) != Some(incarnation) => self.counters.ignored += 1,
-            message => {
-                // Nobody says any of this before there is a group, but for the question whether there is one.
-                self.formation.begun |= !matches!(message, PeerMessage::AskStartView { .. });
-                self.formation.late |= message.view().is_some_and(|view| view >= CHANGEABLE);
-                self.on_group_message(now, from, message);
-            }
-        }
-    }
-
-    /// What members say to each other who have met.
-    fn on_group_message(&mut self, now: u64, from: ReplicaId, message: PeerMessage) {
-        match message {
-            PeerMessage::NeedPrepares { view, have, upto } => self.on_need_prepares(from, view, have, upto),
-            PeerMessage::Stable { view, op } => self.on_stable(from, view, op),
-            PeerMessage::Suspect { view } => self.on_suspect(from, view),
-            PeerMessage::StartViewChange { view } => self.on_start_view_change(from, view),
-            PeerMessage::DoViewChange { view, vote } => self.on_do_view_change(from, view, vote, None),
-            PeerMessage::DoViewChangeAmong { view, vote, who } => {
-                self.on_do_view_change(from, view, vote, Some(who));
-            }
-            PeerMessage::Fetching { view } => self.on_fetching(from, view),
-            PeerMessage::StartView { view, start } => self.on_start_view(from, view, start),
-            PeerMessage::AskStartView { view } if view <= self.view => self.tell_start(from),
-            PeerMessage::AskStartView { view } => self.on_newer_view(now, view),
-            PeerMessage::Recovery { nonce, view } => self.on_recovery(from, nonce, view),
-            PeerMessage::RecoveryResponse { nonce, view, start } => {
-                self.on_recovery_response(from, nonce, view, start);
-            }
-            PeerMessage::NotNormal { nonce, recovering } => self.on_not_normal(from, nonce, recovering),
-            PeerMessage::LogReport { nonce, log } => self.on_log_report(from, nonce, log),
-            PeerMessage::GetState { view, after, upto } => self.on_get_state(from, view, after, upto),
-            PeerMessage::NewState { view, ordered_in, first, last, payload } => {
-                // A copy: the datagram's buffer is larger than the batch.
-                let payload = self.payloads.copy(&payload);
-                self.on_new_state(from, view, LogEntry { view: ordered_in, first, last, payload });
-            }
-            PeerMessage::StateGone { view, oldest } => self.on_state_gone(from, view, oldest),
-            PeerMessage::GetSnapshot { op, offset } => self.on_get_snapshot(from, op, offset),
-            PeerMessage::SnapshotChunk { view, op, total_bytes, offset, bytes } => {
-                self.on_snapshot_chunk(from, Chunk { view, op, total_bytes, offset, bytes });
-            }
-            PeerMessage::Fingerprint { op, fingerprint, oldest } => {
-                self.on_fingerprint(from, op, fingerprint, oldest);
-            }
-            PeerMessage::Places { sum } => self.on_places(from, sum),
-            PeerMessage::Place(place) => self.on_place(&place),
-            PeerMessage::AskFingerprint { op } => self.on_ask_fingerprint(from, op),
-            PeerMessage::Hello { .. }
-            | PeerMessage::Welcome { .. }
-            | PeerMessage::Refused { .. }
-            | PeerMessage::Met { .. }
-            | PeerMessage::Remembers { .. }
-            | PeerMessage::Host { .. }
+            PeerMessage::Host { .. }
             | PeerMessage::Reach { .. }
             | PeerMessage::Vow { .. }
             | PeerMessage::Trains
-            | PeerMessage::Voters { .. }
-            | PeerMessage::Founding { .. } => self.counters.ignored += 1,
+            | PeerMessage::Voters { .. } => {
+                peers.on_info(ctx, state, from, incarnation, &message);
+                if state.is_leader() && matches!(message, PeerMessage::Host { .. }) {
+                    self.time.report_wrong_clocks(ctx, peers, state.voters().voters());
+                }
+                self.fit_batches();
+            }
+            _ if is_admitted => {
+                handshake.observe(message.view(), !matches!(message, PeerMessage::AskStartView { .. }));
+                self.on_admitted_message(from, message);
+            }
+            _ => ctx.ignore(),
+        }
+    }
+
+    fn on_greeting(&mut self, greeting: Greeting) {
+        let Greeting { from, incarnation, is_welcome, .. } = greeting;
+        if !self.handshake.check(&mut self.ctx, &mut self.state, &mut self.peers, greeting) {
+            return;
+        }
+        if is_welcome || self.ctx.planted(Plant::K2) {
+            if self.peers[from].incarnation() != Some(incarnation) {
+                self.admit(greeting);
+            }
+            self.handshake.on_welcomed(&mut self.ctx, &mut self.peers, from);
+            self.open_when_formed();
+        }
+        if !is_welcome && self.handshake.welcome(&mut self.ctx, &self.state, &mut self.peers, greeting) {
+            // The peer ignored everything before this Welcome.
+            match self.state.role() {
+                Role::ViewChange => self.repeat_view_change(from),
+                Role::Recovering => self.request_recovery(from),
+                _ => {}
+            }
+        }
+    }
+
+    fn admit(&mut self, greeting: Greeting) {
+        let (from, has_restarted) = (greeting.from, self.peers[greeting.from].is_admitted());
+        self.peers.admit(&mut self.ctx, &mut self.state, greeting);
+        if has_restarted {
+            // Its own lease has ended, and it may have forgotten its grant (L12).
+            self.on_member_left(from, View(u64::MAX));
+            self.lose_lease();
+            self.fit_batches();
+        }
+        self.peers.expect(&mut self.ctx, &self.state, from, greeting.incarnation);
+        let resumes = self.ctx.planted(Plant::P11) || self.ctx.planted(Plant::A17);
+        if has_restarted && !resumes && self.state.follows(from, self.state.view()) {
+            // A restarted leader never resumes its view (L11).
+            self.leave_for(self.state.next_view(), Departure::Restart);
+        }
+    }
+
+    fn on_admitted_message(&mut self, from: ReplicaId, message: PeerMessage) {
+        let Self { ctx, state, recovery, .. } = self;
+        let (now, role) = (ctx.now, state.role());
+        let from_leader = state.follows(from, message.view().unwrap_or(state.view()));
+        let attempt = (role == Role::Recovering).then_some(recovery.nonce());
+        // An uncommitted log is valid from the leader, and from a voter to the leader that it voted for (U6).
+        let may_send_log = state.is_leader()
+            || (role == Role::ViewChange && self.election.has_vote() && from == state.leader());
+        match message {
+            PeerMessage::NeedPrepares { view, have, upto } => self.on_need_prepares(from, view, have, upto),
+            PeerMessage::Stable { op, .. } if from_leader => self.on_stable(op),
+            PeerMessage::Fingerprint { op, fingerprint, oldest } if from_leader => {
+                self.on_fingerprint(from, op, fingerprint, oldest)
+            }
+            PeerMessage::AskFingerprint { op } => self.on_ask_fingerprint(from, op),
+            PeerMessage::Places { sum } => Membership::on_gossip(ctx, state, from, sum),
+            PeerMessage::Place(place) => state.learn_addresses(ctx, [&place]),
+
+            PeerMessage::Suspect { view } => self.on_suspect(from, view),
+            PeerMessage::StartViewChange { view } => self.on_start_view_change(from, view),
+            PeerMessage::DoViewChange { view, vote } if !compat::is_reconfigurable(view) => {
+                self.on_do_view_change(from, view, (vote, Electorate::founders(self.ctx.config.members)));
+            }
+            PeerMessage::DoViewChangeAmong { view, vote, who } => {
+                self.on_do_view_change(from, view, (vote, who))
+            }
+            PeerMessage::Fetching { view } => self.on_fetching(from, view),
+            PeerMessage::StartView { view, start } => self.on_start_view(from, view, start),
+            PeerMessage::AskStartView { view } if view <= state.view() => self.send_start_view(from),
+            PeerMessage::AskStartView { view } => self.on_newer_view(now, view),
+
+            PeerMessage::Recovery { nonce, view } => self.on_recovery(from, nonce, view),
+            PeerMessage::RecoveryResponse { nonce, view, start } if attempt == Some(nonce) => {
+                self.on_recovery_response(from, view, start)
+            }
+            PeerMessage::NotNormal { nonce, recovering } if attempt == Some(nonce) => {
+                recovery.on_role(from, if recovering { Role::Recovering } else { Role::ViewChange });
+            }
+            PeerMessage::LogReport { nonce, log } if attempt == Some(nonce) => {
+                recovery.on_log_report(from, log)
+            }
+
+            PeerMessage::GetState { view, after, upto } if view == state.view() && may_send_log => {
+                if self.donor.has_log_after(ctx, state, &self.peers, from, after) {
+                    Donor::send_log(ctx, state, from, after, upto);
+                }
+                self.on_catching_up(from);
+            }
+            PeerMessage::GetSnapshot { op, offset } if role != Role::Recovering => {
+                self.donor.on_get_snapshot(ctx, state, &self.peers, &self.service, from, (op, offset));
+                self.on_catching_up(from);
+            }
+            PeerMessage::NewState { view, last, .. } if from_leader && ctx.planted(Plant::P5) => {
+                let start = ViewStart { origin: view, length: last, last_op: last, commit: state.commit() };
+                self.freeze_for(Intent::EnterView { view, start });
+            }
+            PeerMessage::NewState { view, ordered_in, first, last, payload } => {
+                // The datagram's buffer is larger than the batch.
+                let entry = LogEntry { view: ordered_in, first, last, payload: ctx.payloads.copy(&payload) };
+                self.feed_fetch(from, view, |fetch, ctx| fetch.on_batch(ctx, entry));
+            }
+            PeerMessage::StateGone { oldest, .. } if from_leader => {
+                self.follower.on_compacted(ctx, state, oldest)
+            }
+            PeerMessage::StateGone { view, oldest } => {
+                self.feed_fetch(from, view, |fetch, ctx| fetch.on_compacted(ctx, oldest))
+            }
+            PeerMessage::SnapshotChunk { view, op, total_bytes, offset, bytes } => {
+                let chunk = Chunk { op, total_bytes, offset, bytes };
+                match from_leader {
+                    true => self.on_catch_up_chunk(&chunk),
+                    false => self.feed_fetch(from, view, |fetch, ctx| fetch.on_chunk(ctx, &chunk)),
+                }
+            }
+            _ => ctx.ignore(),
+        }
+    }
+
+    fn feed_fetch(
+        &mut self,
+        from: ReplicaId,
+        view: View,
+        feed: impl FnOnce(&mut Fetch, &mut Context) -> bool,
+    ) {
+        let Some(fetch) = self.fetch.as_mut().filter(|fetch| fetch.is_from(from, view)) else {
+            return self.ctx.ignore();
+        };
+        match feed(fetch, &mut self.ctx) {
+            true if self.state.role() == Role::Recovering => self.on_recovery_progress(),
+            true => self.on_view_log_progress(),
+            false => {}
         }
     }
 }

@@ -1,45 +1,17 @@
-//! The replica as a function of its inputs: no socket, no clock, no randomness.
+//! Viewstamped Replication without I/O or a clock.
 //!
-//! ```text
-//!  requests, messages ──┐                           ┌── Prepare, Resend, CommitNotice
-//!  Logged, Commit, Gap ─┼──> Replica ──next_action──┼── Reply
-//!  Quorum, acked ───────┤                           ├── Send, ExpectIncarnation, OpenGate
-//!  ticks ───────────────┘ <──next_deadline──        └── Warn, Fatal
-//! ```
+//! A driver calls the `on_*` methods for what has happened, then [`Replica::next_action`] until it returns `None`. It then sleeps until
+//! the next input or [`Replica::next_deadline`]. Times are monotonic nanoseconds. The fast path logs, acknowledges and counts; its
+//! results arrive as inputs. IDs such as U6 refer to `paper-notes/rules.md`.
 //!
-//! A driver calls `on_*` for what happened, then [`Replica::next_action`] until there is none, then sleeps
-//! until something happens or [`Replica::next_deadline`]. Time is in nanoseconds from any origin.
+//! Each layer uses only those below it:
 //!
-//! What the fast path does (`paper-notes/rules.md`) is not repeated here: followers' acknowledgements, their order and the
-//! count of a quorum arrive as facts. What is left is Viewstamped Replication, one concept a file:
-//!
-//! | file | what | paper (VR Revisited) |
+//! | layer | modules | |
 //! |---|---|---|
-//! | `leader`, `reads`, `resend` | requests become ops, reads get their proof, losses are repaired | 4.1 |
-//! | `lease`, `repeats` | reads without a round, and by the kernel | |
-//! | `tails` | reads at a follower | |
-//! | `parts` | commands and results that come in parts | |
-//! | `reach` | no batch longer than what reaches all members in one datagram | |
-//! | `capacity` | no write that makes the state larger than a member can hold | |
-//! | `reclaim` | expired state is freed without client traffic | |
-//! | `clocks` | the time of the group, whichever clock is wrong | |
-//! | `follower` | takes what the leader ordered, asks for what is missing | 4.1 |
-//! | `messages` | what other members say, handed on | |
-//! | `apply` | committed ops become state and replies | 4.1 |
-//! | `absence` | members that do not answer are named | |
-//! | `suspicion`, `contact` | when a leader counts as gone, and when it finds itself alone | 4.2 |
-//! | `handover` | a leader leaves without being missed | |
-//! | `gate` | closing and opening the fast path | rules U1 to U6 |
-//! | `view_change`, `install` | the next view and its log | 4.2 |
-//! | `fetch`, `donor`, `pace`, `progress` | state transfer, both sides | 5.2 |
-//! | `recovery` | after a loss of memory | 4.3 |
-//! | `resume` | fewer than a quorum of logs are intact | |
-//! | `durable` | mode `disk` | |
-//! | `trail`, `compare` | members that are no longer alike notice it | |
-//! | `electorate`, `votes`, `places` | who votes, where members are, and how that changes | |
-//! | `formation`, `past` | who the members are, in which life, and whether they remember the last one | |
-//!
-//! This file holds what they share.
+//! | protocol | `normal`, `view_change`, `recovery`, `roles`, `start`, `messages`, `admin` | methods of [`Replica`], which connect the components |
+//! | components | `read`, `transfer`, `membership`, `sessions`, `pipeline`, `time`, `pre_vote` | own their state and borrow the rest |
+//! | peers | `peers` | one record per member, and the handshake |
+//! | state | `state`, `context` | view, role, log and commit number, with their invariants; the output queue |
 
 pub mod arena;
 pub mod batcher;
@@ -54,343 +26,194 @@ pub mod stages;
 pub mod status;
 pub mod tally;
 
-mod absence;
 mod action;
-mod apply;
-mod capacity;
-mod clocks;
-mod compare;
+mod admin;
 mod config;
-mod contact;
-mod donor;
-mod durable;
-mod electorate;
-mod fetch;
-mod follower;
-mod formation;
-mod founding;
-mod gate;
-mod gifts;
-mod handover;
-mod host;
-mod install;
-mod leader;
-mod lease;
-mod loading;
+mod context;
+mod membership;
 mod messages;
 mod news;
+mod normal;
 mod pace;
-mod parts;
 mod past;
-mod places;
-mod probe;
-mod progress;
-mod reach;
-mod reads;
-mod recent;
-mod reclaim;
+mod peers;
+mod pipeline;
+mod pre_vote;
+mod queries;
+mod read;
 mod recovery;
-mod repeats;
-mod resend;
-mod resume;
-mod said;
-mod settings;
+mod roles;
+mod sessions;
 mod start;
-mod suspicion;
-mod tails;
+mod state;
 #[cfg(test)]
 pub(crate) mod tests;
+mod time;
 mod trail;
+mod transfer;
 mod view_change;
-mod votes;
 
+pub use crate::wire::compat::leader_of;
+pub(crate) use crate::wire::log_report::Survey;
+pub use crate::wire::log_report::{LogReport, LogState};
+pub use crate::wire::voters::Electorate;
 pub use action::{Action, BatchFlaw, Fatal, GateRole, Warning};
 pub use config::{CLIENT_SESSIONS_MAX, ReplicaConfig, ReplicaConfigError, WINDOW_OPS};
-pub use electorate::{CHANGEABLE, Electorate, leader_of};
+pub use membership::{Obstacle, VoteChange, Waits};
 pub use news::{About, Departure, News};
 pub use past::{Past, is_replacement};
-pub use repeats::Asked;
-pub(crate) use resume::Survey;
-pub use resume::{LogReport, LogState};
+pub use read::Asked;
 pub use start::{Memory, StartError};
-pub use votes::{Obstacle, VoteChange, Waits};
 
-use crate::core::arena::Arena;
-use crate::core::log::{Log, LogEntry};
-use crate::core::plant::Plant;
-use crate::core::service::Service;
-use crate::core::status::{Counters, RoleName};
 use crate::machine::{Maker, StateMachine};
-use crate::wire::peer::PeerMessage;
-use absence::Absence;
-use action::Outbox;
-use capacity::Capacity;
-use clocks::Clocks;
-use durable::Stored;
-use electrode::types::{OpNumber, ReplicaId, View};
-use follower::Follower;
-use formation::Formation;
-use founding::Foundings;
-use gate::{Freezing, Intent};
-use gifts::Donor;
-use handover::Handover;
-use leader::Leader;
-use lease::Vow;
-use past::Pasts;
-use reach::Reach;
-use recovery::Recovery;
-use said::Said;
-use stages::Stages;
-use std::collections::BTreeMap;
-use suspicion::Silence;
-use view_change::ViewChange;
-
-/// A deadline that never comes.
-const NEVER: u64 = u64::MAX;
-
-/// What a replica does in its view.
-#[derive(Debug)]
-enum Role {
-    Forming(Silence),
-    Leader(Box<Leader>),
-    Follower(Follower),
-    Freezing(Freezing),
-    ViewChange(Box<ViewChange>),
-    Recovering(Box<Recovery>),
-    Stopped,
-}
+use context::{Context, NEVER};
+use electrode::types::OpNumber;
+use peers::Peers;
+use roles::Intent;
+use state::{Role, State};
 
 /// One member of the group.
 #[derive(Debug)]
 pub struct Replica<M> {
-    config: ReplicaConfig,
-    now: u64,
-    /// Unix time, for what the leader stamps on its batches.
-    wall_clock_ms: u64,
-    view: View,
-    /// Stored, not derived from the log (U4, B1).
-    last_normal_view: View,
-    role: Role,
-    formation: Formation,
-    pasts: Pasts,
-    foundings: Foundings,
-    log: Log,
-    /// Last op that is committed and in the log.
-    commit: OpNumber,
-    applied: OpNumber,
-    /// Local reads wait for this op. `None` from a restart until the replica joins a view.
-    load_target: Option<OpNumber>,
-    service: Service<M>,
-    /// For the state of a snapshot.
+    ctx: Context,
+    state: State,
+    peers: Peers,
+    handshake: peers::Handshake,
+    service: service::Service<M>,
+    /// Makes the state machine for a snapshot.
     machines: Maker<M>,
-    /// `disk`: last op of the log that is on disk.
-    durable: OpNumber,
-    stored: Stored,
-    donor: Donor,
-    /// This replica is about to be stopped.
-    handover: Option<Handover>,
-    capacity: Capacity,
-    absence: Absence,
-    validator: large::Validator,
-    stages: Stages,
-    reach: Reach,
-    clocks: Clocks,
-    /// Who knows that voters can change, and how many members its cluster.toml has.
-    changeable: Said<u8>,
-    /// Who votes, as others say.
-    heard_electorate: Option<Electorate>,
-    placing: places::Placing,
-    vow: Vow,
-    /// Nanoseconds that the others owe to this one.
-    vows: Said<u64>,
-    /// Who takes trains of Prepares (F12).
-    trains: Said<()>,
-    /// Since this op, at the latest, a leader was not as this replica.
+
+    // A role change resets these (`Replica::enter`).
+    formation: start::Formation,
+    leader: normal::Leader,
+    follower: normal::Follower,
+    recovery: recovery::Recovery,
+    pipeline: pipeline::Pipeline,
+    reads: read::Reads,
+    sessions: sessions::Sessions,
+    membership: membership::Membership,
+    time: time::ClusterTime,
+    fetch: Option<transfer::Fetch>,
+
+    intent: Option<Intent>,
+    pre_vote: pre_vote::PreVote,
+    election: view_change::Election,
+    grant: read::LeaseGrant,
+    leadership_transfer: Option<admin::LeadershipTransfer>,
+    donor: transfer::Donor,
+    snapshot_trigger: normal::SnapshotTrigger,
+    quota: normal::Quota,
+    stages: stages::Stages,
+    /// The state has differed from a leader's since this op at the latest.
     diverged: Option<OpNumber>,
-    /// Snapshots in a row that could not be used.
+    /// Unusable snapshots in a row.
     bad_snapshots: u32,
-    /// When each member last found the leader silent.
-    suspects: Vec<u64>,
-    /// View changes since the last view that began.
-    attempts: u32,
-    /// No question for the start of a view before this.
-    ask_view_at: u64,
-    /// [`Plant::B4`]: last request accepted of each session.
-    accepted: BTreeMap<u64, u64>,
-    payloads: Arena,
-    read_result: Vec<u8>,
-    tell_progress_at: u64,
-    outbox: Outbox,
-    counters: Counters,
 }
 
 impl<M: StateMachine> Replica<M> {
-    /// The next thing to do; `None` if there is nothing to do until the next input.
+    /// The next thing to do, or `None` until the next input.
     ///
-    /// Waiting requests become Prepares here, when all else is done: a driver that hands over a burst of
-    /// requests before it asks gets them in one batch.
+    /// Queued requests become Prepares only when no other action is left, so a burst of requests shares a batch.
     pub fn next_action(&mut self) -> Option<Action> {
-        if self.outbox.is_empty() {
-            self.prepare_waiting();
-            self.go_on_leaving();
-            self.go_on_reading();
-        }
-        self.outbox.pop()
+        self.ctx.pop().or_else(|| {
+            let time_ms = self.cluster_time_ms();
+            if self.state.is_leader() {
+                self.prepare_queued(time_ms);
+                if self.leadership_transfer.is_some() {
+                    self.start_own_transfer();
+                }
+            } else if self.state.is_follower() && !self.reads.quorum.is_idle() {
+                let Self { ctx, state, peers, service, .. } = self;
+                self.reads.quorum.advance(
+                    ctx,
+                    &read::Source { state, peers, service },
+                    self.time.extrapolated_ms(ctx.now),
+                );
+            }
+            self.ctx.pop()
+        })
     }
 
-    /// The next batch for storage, before its turn: nothing that comes before it is about the log.
-    pub fn next_logged(&mut self) -> Option<LogEntry> {
-        self.outbox.next_logged()
+    /// Takes the next batch for storage out of turn, if no earlier action concerns the log.
+    pub fn next_logged(&mut self) -> Option<log::LogEntry> {
+        self.ctx.pop_append()
     }
 
-    /// When [`Self::on_tick`] has something to do, if nothing else happens.
+    /// When [`Self::on_tick`] next has something to do.
     pub fn next_deadline(&self) -> Option<u64> {
-        let role = match &self.role {
+        let fetch = self.fetch.as_ref().map_or(NEVER, transfer::Fetch::deadline);
+        let role = match self.state.role() {
             Role::Stopped => return None,
-            Role::Freezing(_) => NEVER,
-            Role::Forming(silence) => silence.deadline(),
-            Role::Leader(leader) => leader.deadline(),
-            Role::Follower(follower) => follower.deadline(&self.config),
-            Role::ViewChange(change) => change.deadline(),
-            Role::Recovering(recovery) => recovery.deadline(),
+            Role::Freezing => NEVER,
+            Role::Forming => self.pre_vote.deadline().min(self.formation.deadline()),
+            Role::Leader => {
+                self.leader.deadline().min(self.reads.deadline()).min(self.peers.resend_deadline())
+            }
+            Role::Follower => self
+                .follower
+                .deadline()
+                .min(self.pre_vote.deadline())
+                .min(self.reads.quorum.deadline(&self.ctx)),
+            Role::ViewChange => self.election.deadline().min(fetch),
+            Role::Recovering => self.recovery.deadline().min(fetch),
         };
-        let deadline =
-            role.min(self.formation.deadline()).min(self.donor.deadline()).min(self.places_deadline());
-        (deadline != NEVER).then_some(deadline)
+        let any_role =
+            self.handshake.deadline().min(self.donor.deadline()).min(self.membership.deadline(&self.state));
+        Some(role.min(any_role)).filter(|deadline| *deadline != NEVER)
     }
 
-    /// Tells the time of day, once before each burst of inputs. Nothing but the expiry of keys depends on it.
-    pub fn set_wall_clock(&mut self, unix_ms: u64) {
-        self.wall_clock_ms = unix_ms;
-    }
-
-    /// Time passed. Calling it early or often does no harm.
+    /// Time has passed. Calling it early or often does no harm.
     pub fn on_tick(&mut self, now: u64) {
-        self.advance(now);
-        if matches!(self.role, Role::Stopped) {
+        self.ctx.advance(now);
+        if self.state.role() == Role::Stopped {
             return;
         }
-        self.formation_tick();
-        self.donor_tick();
-        self.places_tick();
-        self.look_for_the_absent();
-        match self.role {
-            Role::Forming(_) => self.suspicion_tick(),
-            Role::Leader(_) => self.leader_tick(),
-            Role::Follower(_) => self.follower_tick(),
-            Role::ViewChange(_) => self.view_change_tick(),
-            Role::Recovering(_) => self.recovery_tick(),
-            Role::Freezing(_) | Role::Stopped => {}
+        self.handshake.tick(&mut self.ctx, &self.state, &self.peers);
+        self.open_when_formed();
+        let Self { ctx, state, peers, .. } = self;
+        self.donor.tick(ctx, state, peers);
+        self.membership.tick(ctx, state);
+        peers.check_liveness(ctx, state, self.pre_vote.heard_at(), self.recovery.has_donor());
+        match state.role() {
+            Role::Forming => self.pre_vote_tick(),
+            Role::Leader => self.leader_tick(),
+            Role::Follower => {
+                self.follower.tick(ctx, state);
+                self.reads.quorum.tick(ctx, state);
+                self.pre_vote_tick();
+            }
+            Role::ViewChange => self.view_change_tick(),
+            Role::Recovering => self.recovery_tick(),
+            Role::Freezing | Role::Stopped => {}
         }
     }
 
-    /// The current view.
-    pub fn view(&self) -> View {
-        self.view
-    }
-
-    /// Leader of the current view.
-    pub fn leader(&self) -> ReplicaId {
-        leader_of(self.view, self.config.members)
-    }
-
-    /// Whether this replica leads the current view with an open gate.
-    pub fn is_leading(&self) -> bool {
-        matches!(self.role, Role::Leader(_))
-    }
-
-    /// Whether a leader serves the current view, as far as this replica knows.
-    pub fn is_led(&self) -> bool {
-        matches!(self.role, Role::Leader(_) | Role::Follower(_))
-    }
-
-    /// What it is doing.
-    pub fn role(&self) -> RoleName {
-        match self.role {
-            Role::Forming(_) => RoleName::Forming,
-            Role::Leader(_) => RoleName::Leader,
-            Role::Follower(_) => RoleName::Follower,
-            Role::Freezing(_) | Role::ViewChange(_) => RoleName::ViewChange,
-            Role::Recovering(_) => RoleName::Recovering,
-            Role::Stopped => RoleName::Stopped,
+    fn fetch_tick(&mut self) {
+        if let Some(fetch) = self.fetch.as_mut().filter(|fetch| self.ctx.now >= fetch.deadline()) {
+            fetch.request(&mut self.ctx);
         }
     }
 
-    /// Whether it hears enough of the others for the group to go on: as the leader a quorum, as a follower its leader.
-    pub fn has_quorum(&self) -> bool {
-        match &self.role {
-            Role::Leader(leader) => leader.contact.is_heard(self.now, &self.config, self.electorate()),
-            Role::Follower(follower) => !follower.silence.is_long(self.now, &self.config),
-            _ => false,
+    /// Checks the invariants that span components or are too expensive for a release build.
+    ///
+    /// # Panics
+    /// If one is broken.
+    #[cfg(any(test, feature = "simulation"))]
+    pub fn check_invariants(&self) {
+        let Self { state, peers, .. } = self;
+        if state.role() == Role::Stopped || self.ctx.config.plants != plant::Plants::NONE {
+            return;
         }
+        state.check_invariants();
+        assert_eq!(self.intent.is_some(), state.role() == Role::Freezing, "a freeze has an intent");
+        assert!(self.fetch.is_none() || !state.is_normal(), "a log is fetched behind a frozen gate");
+        let is_idle = self.pipeline.is_idle() && !self.has_reads() && self.reads.lease.until() == 0;
+        assert!(state.is_leader() || is_idle, "only the leader has writes, reads and a lease");
+        assert!(state.is_follower() || self.reads.quorum.is_idle(), "only a follower has quorum reads");
+        assert!(
+            peers.others().iter().all(|peer| peers.acked(peer) <= state.last_op()),
+            "acks are for logged ops"
+        );
+        assert!(!state.past().forgot() || !state.is_normal(), "an incomplete log serves nobody (D7)");
     }
-
-    /// The replicated state.
-    pub fn service(&self) -> &Service<M> {
-        &self.service
-    }
-
-    /// Last op that is committed and held.
-    pub fn commit(&self) -> OpNumber {
-        self.commit
-    }
-
-    /// Last op applied: what the fast path may forget (F6).
-    pub fn applied(&self) -> OpNumber {
-        self.applied
-    }
-
-    /// The configuration.
-    pub fn config(&self) -> &ReplicaConfig {
-        &self.config
-    }
-
-    /// Time never goes back, whatever the driver's clock does.
-    fn advance(&mut self, now: u64) {
-        self.now = self.now.max(now);
-    }
-
-    /// Whether a rule is broken on purpose.
-    fn planted(&self, plant: Plant) -> bool {
-        self.config.plants.has(plant)
-    }
-
-    /// The log, to look at.
-    pub fn log(&self) -> &Log {
-        &self.log
-    }
-
-    fn send_to_others(&mut self, message: &PeerMessage) {
-        for to in self.config.others().iter() {
-            self.outbox.send(to, message.clone());
-        }
-    }
-
-    /// Keeps the log within its bound. Whoever misses what is forgotten gets a snapshot.
-    fn shrink_log(&mut self) {
-        let bytes_max = self.config.log_bytes_max;
-        // What follows a snapshot that is being given away is kept, or a large one would be out of date before it
-        // is there, again and again. But not at any price: as much as the snapshot itself takes.
-        let kept = self.donor.keeps_after().unwrap_or(self.applied).min(self.applied);
-        self.log.shrink_to(bytes_max, kept);
-        let snapshot_bytes = self.donor.snapshot_bytes(self.service.state_bytes());
-        let bytes_max = bytes_max.saturating_add(bytes_max.max(snapshot_bytes));
-        // On a machine that is fully loaded the log outgrows a snapshot, which is written with the CPU that is left. What its reader
-        // still lacks may take the room of a whole state.
-        let lacked = self.fetchers().map(|(member, holds)| holds.max(self.acked_by(member))).min();
-        self.log.shrink_to(bytes_max, lacked.unwrap_or(self.applied).min(self.applied));
-        let room = self.state_bytes_max().filter(|_| lacked.is_some()).unwrap_or(0);
-        self.log.shrink_to(bytes_max.max(usize::try_from(room).unwrap_or(usize::MAX)), self.applied);
-    }
-
-    /// Ends this replica. The gate is the driver's to freeze: it stops the process.
-    fn stop(&mut self, reason: Fatal) {
-        self.role = Role::Stopped;
-        self.outbox.push(Action::Fatal(reason));
-    }
-}
-
-/// The result if it takes at most `bytes_max`, else an empty one.
-fn fitting(result: &[u8], bytes_max: usize) -> &[u8] {
-    if result.len() <= bytes_max { result } else { &[] }
 }

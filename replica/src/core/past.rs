@@ -1,34 +1,11 @@
-//! Whether a member that comes back remembers its last life (D7).
-//!
-//! A directory that was put back from an older copy has forgotten what its replica acknowledged since, and looks like any
-//! other. But the others know in which life they met it last, and what it held then:
-//!
-//! ```text
-//!  one that comes ── Hello ─────────────────────────────> knows it from an earlier life
-//!       <── Met: that life, and what it held, Hello ─────
-//!  remembers that, or knows now that it forgot ── Remembers, Hello ──> Welcome
-//! ```
-//!
-//! One that forgot notes it on disk and looks for its state (D4). What is committed in its old copy stays true; all else is
-//! fetched, in a view beyond any that it may have promised something in.
-//!
-//! One whose directory is lost altogether comes as a [replacement](is_replacement): a copy that knows nothing, not even a view. So
-//! everybody asks it, also who never met the member before (D9).
-//!
-//! Version 0.1.0 does not understand the question. A member that [may run it](Replica::may_run_first_release) is trusted after it has
-//! ignored [several](QUESTIONS_MAX). Every other member has to answer.
+//! The contents of `past.json`: what a data directory knows about incarnations, the cluster ID and the membership.
 
-use super::{Action, CHANGEABLE, Electorate, Intent, LogState, Recovery, Replica, Role, Warning};
-use crate::core::plant::Plant;
-use crate::machine::StateMachine;
-use crate::wire::peer::PeerMessage;
+use crate::wire::log_report::LogState;
 use crate::wire::place::Places;
+use crate::wire::voters::Electorate;
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
 use serde::{Deserialize, Serialize};
 
-/// Questions to one life that may stay without an answer. Each is asked at once when the one before was passed over, so it takes
-/// loss after loss for somebody who understands them to be taken for one who does not.
-const QUESTIONS_MAX: u8 = 8;
 /// Rows of lives that are kept apart; the oldest become one.
 const ROWS_MAX: usize = 1000;
 /// Whether a memory that is said to begin there has taken the place of one that is lost (D9). Such a memory has a number of its own, in
@@ -36,9 +13,6 @@ const ROWS_MAX: usize = 1000;
 pub fn is_replacement(born: u32) -> bool {
     born >> 31 == 1
 }
-
-/// More views than a group can have begun between an older copy and now: days of attempts.
-const FORGOTTEN_VIEWS: u64 = 1 << 20;
 
 /// What a directory knows of its replica's lives and of those of the others.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -86,7 +60,7 @@ impl Past {
     }
 
     /// It is an older copy. What it promised in any life up to now is made up for by one recovery, in this view or a later one.
-    fn forget(&mut self, incarnation: u32, view: View) {
+    pub(super) fn forget(&mut self, incarnation: u32, view: View) {
         // Also the life that nobody met, 0.
         self.lives = vec![(0, incarnation)];
         (self.forgot, self.may_resume, self.recovers_in) = (true, false, view);
@@ -145,6 +119,10 @@ impl Past {
         self.electorate.take_if(|electorate| electorate.since > last_op);
     }
 
+    pub(super) fn mark_intact(&mut self) {
+        (self.forgot, self.may_resume) = (false, false);
+    }
+
     pub(super) fn fenced(&self) -> ReplicaSet {
         self.fenced.iter().copied().filter(|member| member.index() < electrode::abi::MEMBERS_MAX).collect()
     }
@@ -174,173 +152,5 @@ impl Past {
     pub(super) fn meet(&mut self, peer: ReplicaId, incarnation: u32) {
         self.met.resize(self.met.len().max(peer.index() + 1), 0);
         self.met[peer.index()] = incarnation;
-    }
-}
-
-/// Questions to the latest life of a member.
-#[derive(Copy, Clone, Debug, Default)]
-struct Inquiry {
-    life: u32,
-    asked: u8,
-    remembers: bool,
-}
-
-/// What this replica does about the pasts of all.
-#[derive(Debug)]
-pub(super) struct Pasts {
-    pub(super) own: Past,
-    inquiries: Vec<Inquiry>,
-    /// Last op that all members held, by the word of a leader. It is committed, so whoever held it once does so for ever.
-    held_by_all: OpNumber,
-    /// In this life, or in an earlier one that came to no end with it.
-    has_forgotten: bool,
-    /// The configuration is one that version 0.1.0 cannot join.
-    excludes_first_release: bool,
-}
-
-impl Pasts {
-    pub(super) fn new(own: Past, members: usize) -> Self {
-        let inquiries = vec![Inquiry::default(); members];
-        let has_forgotten = own.forgot;
-        Self { own, inquiries, held_by_all: OpNumber(0), has_forgotten, excludes_first_release: false }
-    }
-
-    pub(super) fn add_member(&mut self) {
-        self.inquiries.push(Inquiry::default());
-    }
-
-    /// All members hold this.
-    pub(super) fn held_by_all(&mut self, op: OpNumber) {
-        self.held_by_all = self.held_by_all.max(op);
-    }
-}
-
-impl<M: StateMachine> Replica<M> {
-    /// Tells the replica that version 0.1.0 cannot run with the group's configuration.
-    pub(crate) fn exclude_first_release(&mut self) {
-        self.pasts.excludes_first_release = true;
-    }
-
-    /// Whether this incarnation of a member may run version 0.1.0, which answers neither rollback nor cluster-ID queries. That version
-    /// knows only founders and no view from [`CHANGEABLE`] on. Later ones send `Voters` with every `Welcome`.
-    pub(super) fn may_run_first_release(&self, peer: ReplicaId, incarnation: u32) -> bool {
-        !self.pasts.excludes_first_release
-            && self.view < CHANGEABLE
-            && !self.formation.late
-            && peer.index() < self.config.members
-            && self.changeable.in_life(peer, Some(incarnation)).is_none()
-    }
-
-    /// Whether this life of a member remembers the one in which it was met last, or cannot be asked. If that is open, it is asked.
-    pub(super) fn remembers_its_past(
-        &mut self,
-        peer: ReplicaId,
-        incarnation: u32,
-        born: u32,
-        answers: bool,
-    ) -> bool {
-        let life = self.pasts.own.met(peer);
-        // One that is known has answered before.
-        let replaces = is_replacement(born) && self.formation.memory_of(peer) != born;
-        let passes = self.planted(if replaces { Plant::P17 } else { Plant::P15 });
-        if (life == 0 && !replaces) || life == incarnation || passes || !self.may_have_promised(peer) {
-            return true;
-        }
-        let may_be_silent = !replaces && self.may_run_first_release(peer, incarnation);
-        let inquiry = &mut self.pasts.inquiries[peer.index()];
-        if inquiry.life != incarnation {
-            *inquiry = Inquiry { life: incarnation, ..Inquiry::default() };
-        }
-        if inquiry.remembers || inquiry.asked >= QUESTIONS_MAX && may_be_silent {
-            return true;
-        }
-        // Otherwise it may not have heard the question.
-        inquiry.asked = inquiry.asked.saturating_add(answers.into());
-        let held = self.known_to_hold(peer);
-        let in_view = self.view;
-        self.outbox.send(peer, PeerMessage::Met { incarnation, life, in_view, held });
-        self.say_hello(peer);
-        false
-    }
-
-    /// The last op that a member held, as far as this replica knows.
-    fn known_to_hold(&self, peer: ReplicaId) -> OpNumber {
-        self.acked_by(peer).max(self.pasts.held_by_all)
-    }
-
-    /// The last op that it acknowledged to this replica as its leader.
-    pub(super) fn acked_by(&self, peer: ReplicaId) -> OpNumber {
-        match &self.role {
-            Role::Leader(leader) => leader.resender.acked_by(peer),
-            _ => OpNumber(0),
-        }
-    }
-
-    /// From now on a member is known in this life.
-    pub(super) fn note_life(&mut self, peer: ReplicaId, incarnation: u32) {
-        if self.pasts.own.met(peer) != incarnation {
-            self.pasts.own.meet(peer, incarnation);
-            self.save_past();
-        }
-    }
-
-    /// A member says in which life it met this replica last, and what this replica held then.
-    pub(super) fn on_met(&mut self, from: ReplicaId, life: u32, in_view: View, held: OpNumber) {
-        // Of a log in memory nothing was promised that outlives it.
-        let has_log = self.config.durable && !self.pasts.has_forgotten;
-        // In a later view less may have been kept than it held in one before.
-        let lacks = has_log && self.last_normal_view <= in_view && self.log.last_op() < held;
-        // Who asked before may have been away for long.
-        let recovers_in = self.pasts.own.recovers_in(View(0));
-        let is_further = recovers_in > View(0) && in_view > recovers_in;
-        if !self.pasts.own.knows(life) || lacks || is_further {
-            self.forget(life, in_view);
-        }
-        self.outbox.send(from, PeerMessage::Remembers { life });
-        self.say_hello(from);
-    }
-
-    pub(super) fn on_remembers(&mut self, from: ReplicaId, incarnation: u32, life: u32) {
-        let inquiry = &mut self.pasts.inquiries[from.index()];
-        if inquiry.life == incarnation && life == self.pasts.own.met(from) {
-            inquiry.remembers = true;
-        } else {
-            self.counters.ignored += 1;
-        }
-    }
-
-    /// This replica's memory is older than what it promised.
-    fn forget(&mut self, life: u32, in_view: View) {
-        let view = View(self.view.max(in_view).0 + FORGOTTEN_VIEWS);
-        let knew = std::mem::replace(&mut self.pasts.has_forgotten, true);
-        self.pasts.own.forget(self.config.incarnation, view);
-        // Before anybody welcomes it: in its next life it must know.
-        self.save_past();
-        if !knew {
-            self.outbox.push(Action::Warn(Warning::Forgot { life }));
-            if self.is_led() {
-                self.outbox.push(Action::Warn(Warning::ServedFromCopy));
-            }
-        }
-        self.freeze_for(Intent::Forget { view });
-    }
-
-    /// Gate frozen: looks for its state, in a view that is none of those that it forgot.
-    pub(super) fn recover_from(&mut self, view: View) {
-        self.go_to(view);
-        self.save_state();
-        self.role = Role::Recovering(Box::new(Recovery::again(self.now, &self.config)));
-    }
-
-    /// What was forgotten is here again.
-    pub(super) fn is_whole_again(&mut self) {
-        if std::mem::take(&mut self.pasts.own.forgot) {
-            self.pasts.own.may_resume = false;
-            self.save_past();
-        }
-    }
-
-    pub(super) fn save_past(&mut self) {
-        self.outbox.push(Action::SavePast(self.pasts.own.clone()));
     }
 }

@@ -1,306 +1,302 @@
-//! Recovery (VR section 4.3, D4): a replica that lost its log, or the end of it (D7), comes back without having lied.
+//! Recovery (VR section 4.3, D4), for a replica that has lost its log or the end of it.
 //!
-//! It knows the last view that it promised anything in (D3), and what was committed as far as it remembers. Until it holds all that the
-//! leader of a view at least as high had when it answered, it votes for nothing, acknowledges nothing and
-//! answers nothing (U5, B3). The nonce ties answers to this attempt: they were all given after it began.
+//! It neither votes, acknowledges nor serves (U5) until it holds the log of a leader whose view is at least its stored one. A nonce
+//! ensures that all responses were given after the attempt began.
+//!
+//! After a power loss, too few intact logs may be left to elect that leader. Every member therefore also reports its log. Once all voters
+//! have reported, the recovering ones resume voting one at a time, best log first, until exactly a quorum votes (D10). That quorum
+//! includes the best log of the group, so the view change keeps every entry that survived on any voter.
+//!
+//! Only an [uncertain](LogState::Uncertain) replica resumes. An [incomplete](LogState::Incomplete) one waits until the operator accepts
+//! the loss (D13). The operator can also fence members: nobody waits for their reports, and their data directories are refused from
+//! then on, because these may hold committed ops that the group gave up.
 
-use super::electorate::{CHANGEABLE, Electorate, leader_of};
-use super::fetch::Fetch;
-use super::{
-    Action, Departure, Fatal, GateRole, Intent, LogReport, NEVER, News, Replica, ReplicaConfig, Role, Survey,
-};
+use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
+
+use super::plant::Plant;
+use super::transfer::Fetch;
+use super::{Departure, Fatal, LogReport, LogState, NEVER, News, Past, Replica, Role, Survey};
 use crate::machine::StateMachine;
+use crate::wire::batch;
 use crate::wire::peer::{PeerMessage, ViewStart};
-use electrode::types::{ReplicaId, ReplicaSet, View};
 
-/// Looking for the state that was lost.
-#[derive(Debug)]
-pub(super) struct Recovery {
+#[derive(Debug, Default)]
+pub struct Recovery {
     nonce: u64,
-    answers: Vec<Option<(View, Option<ViewStart>)>>,
-    /// Members that said that they are recovering too, since the last time that was asked.
-    also: ReplicaSet,
-    /// Members that said that they are between two views, since then.
-    between: ReplicaSet,
-    /// Since when that leaves nobody who could help.
-    lost_since: u64,
-    /// The logs that were reported since then.
-    survey: Survey,
+    round: Round,
+    /// Since when no member has been able to help.
+    stuck_since: Option<u64>,
     /// What the operator was last told that the group waits for.
-    awaits: Option<News>,
-    /// Where this replica will go on, once everything is there.
-    pub(super) goal: Option<(View, ViewStart)>,
-    pub(super) fetch: Option<Fetch>,
-    /// Of an attempt that was given up: a pause of either side does not cost all that has come.
-    earlier: Option<Box<Fetch>>,
-    tell_at: u64,
-    tell_interval_ns: u64,
-    give_up_at: u64,
+    reported: Option<News>,
+    /// The view whose log is being fetched.
+    target: Option<(View, ViewStart)>,
+    /// The fetch of an attempt that timed out, so that a pause does not lose its progress.
+    earlier: Option<Fetch>,
+    request_at: u64,
+    interval_ns: u64,
+    timeout_at: u64,
+}
+
+/// What the members that cannot help have said since the last request.
+#[derive(Debug, Default)]
+struct Round {
+    recovering: ReplicaSet,
+    changing_view: ReplicaSet,
+    logs: Survey,
 }
 
 impl Recovery {
-    pub(super) fn new(now: u64, config: &ReplicaConfig) -> Self {
-        let mut recovery = Self {
-            nonce: u64::from(config.incarnation) << 32,
-            answers: Vec::new(),
-            also: ReplicaSet::EMPTY,
-            between: ReplicaSet::EMPTY,
-            lost_since: NEVER,
-            survey: Survey::default(),
-            awaits: None,
-            goal: None,
-            fetch: None,
-            earlier: None,
-            tell_at: now.max(config.recover_at_ns),
-            tell_interval_ns: config.resend_ns,
-            give_up_at: NEVER,
-        };
-        recovery.start(config);
-        recovery
+    pub fn deadline(&self) -> u64 {
+        self.request_at.min(self.timeout_at)
     }
 
-    pub(super) fn add_member(&mut self) {
-        self.answers.push(None);
+    pub fn has_donor(&self) -> bool {
+        self.target.is_some()
     }
 
-    /// Once more in the same life: answers to an earlier attempt are not for this one.
-    pub(super) fn again(now: u64, config: &ReplicaConfig) -> Self {
-        let mut recovery = Self::new(now, config);
-        recovery.nonce += 1 << 31;
-        recovery
+    pub fn nonce(&self) -> u64 {
+        self.nonce
     }
 
-    /// Begins anew, now.
-    pub(super) fn begin(&mut self, now: u64, config: &ReplicaConfig) {
-        self.start(config);
-        (self.tell_at, self.tell_interval_ns) = (now, config.resend_ns);
+    pub fn on_role(&mut self, member: ReplicaId, role: Role) {
+        let update = |set: ReplicaSet, of| if role == of { set.with(member) } else { set.without(member) };
+        self.round.recovering = update(self.round.recovering, Role::Recovering);
+        self.round.changing_view = update(self.round.changing_view, Role::ViewChange);
     }
 
-    /// A new attempt: what was answered before does not count for it.
-    fn start(&mut self, config: &ReplicaConfig) {
-        self.nonce += 1;
-        self.answers = vec![None; config.everybody()];
-        self.earlier = self.fetch.take().map(Box::new).or(self.earlier.take());
-        (self.goal, self.give_up_at) = (None, NEVER);
+    pub fn on_log_report(&mut self, member: ReplicaId, log: LogReport) {
+        self.round.logs.add(member, log);
     }
 
-    pub(super) fn deadline(&self) -> u64 {
-        self.tell_at.min(self.give_up_at).min(self.fetch.as_ref().map_or(NEVER, |fetch| fetch.ask_at))
-    }
-
-    /// Where to go on: known once enough have answered, among them the leader of the highest view.
-    fn choose(&self, founders: usize, electorate: Electorate, persisted: View) -> Option<(View, ViewStart)> {
-        let answers =
-            || (0..).map(ReplicaId).zip(&self.answers).filter_map(|(from, answer)| Some((from, (*answer)?)));
-        if electorate.count(answers().map(|(from, _)| from)) < electorate.recovery_quorum() {
-            return None;
-        }
-        let view = answers().map(|(_, (view, _))| view).max()?;
-        let leader = leader_of(view, founders);
-        match *self.answers.get(leader.index())? {
-            // D4: never behind what was promised in an earlier life.
-            Some((of, Some(start))) if of == view && view >= persisted => Some((view, start)),
-            _ => None,
-        }
+    /// Returns for how long the replica has been stuck.
+    fn track(&mut self, now: u64, is_stuck: bool) -> Option<u64> {
+        self.stuck_since = is_stuck.then(|| self.stuck_since.unwrap_or(now));
+        self.stuck_since.map(|since| now - since)
     }
 }
 
 impl<M: StateMachine> Replica<M> {
-    /// A member lost its state and asks for help.
+    /// A recovery `after_rollback` uses other nonces than the one at startup.
+    pub(super) fn start_recovery(&mut self, after_rollback: bool) {
+        self.enter(Role::Recovering);
+        self.recovery.nonce = u64::from(self.ctx.config.incarnation) << 32 | u64::from(after_rollback) << 31;
+        self.retry_recovery();
+        // The previous incarnation's kernel programs may acknowledge until then (D4).
+        self.recovery.request_at = self.ctx.now.max(self.ctx.config.recover_at_ns);
+    }
+
+    fn retry_recovery(&mut self) {
+        let recovery = &mut self.recovery;
+        recovery.nonce += 1;
+        recovery.earlier = self.fetch.take().or(recovery.earlier.take());
+        (recovery.target, recovery.timeout_at) = (None, NEVER);
+        (recovery.request_at, recovery.interval_ns) = (self.ctx.now, self.ctx.config.resend_ns);
+        self.peers.activities().for_each(|activity| activity.recovery_response = None);
+    }
+
+    pub(super) fn request_recovery(&mut self, to: ReplicaId) {
+        if !self.recovery.has_donor() && self.ctx.now >= self.ctx.config.recover_at_ns {
+            self.ctx.send(to, PeerMessage::Recovery { nonce: self.recovery.nonce, view: self.state.view() });
+        }
+    }
+
+    /// A member that was in `view` asks for help.
     pub(super) fn on_recovery(&mut self, from: ReplicaId, nonce: u64, view: View) {
-        // It was in this view in a life that is over.
-        self.has_left(from, view.next());
-        if self.config.durable && !matches!(&self.role, Role::Recovering(recovery) if recovery.goal.is_some())
+        self.on_member_left(from, view.next());
+        // A replica that is about to join a view stays silent, because it can help soon.
+        if self.recovery.has_donor() {
+            return self.ctx.ignore();
+        }
+        if self.ctx.config.durable {
+            self.ctx.send(from, PeerMessage::LogReport { nonce, log: self.log_report() });
+        }
+        let Self { ctx, state, .. } = self;
+        let (is_ahead, is_leader) = (view > state.view(), from == state.leader());
+        match state.role() {
+            Role::Recovering => ctx.send(from, PeerMessage::NotNormal { nonce, recovering: true }),
+            Role::ViewChange if !self.election.is_decided() => {
+                ctx.send(from, PeerMessage::NotNormal { nonce, recovering: false })
+            }
+            _ if !state.is_normal() || (is_ahead && !state.may_have_promised(from)) => ctx.ignore(),
+            // The leader is alive, so this is a late copy.
+            _ if is_leader && !is_ahead && !self.pre_vote.is_leader_silent(ctx, state) => ctx.ignore(),
+            // The member cannot recover below its view, nor in a view that it led (D4).
+            _ if is_leader || is_ahead => {
+                let view = state.view_from(state.view().next().max(view), Some(from));
+                self.leave_for(view, Departure::Restart);
+            }
+            _ => {
+                if state.is_reconfigurable() {
+                    // The member has to know whose responses count.
+                    self.peers.send_voters(ctx, state, from);
+                }
+                let start = state.is_leader().then(|| self.leader.view_start(state));
+                ctx.send(from, PeerMessage::RecoveryResponse { nonce, view: state.view(), start });
+            }
+        }
+    }
+
+    /// Starts to fetch once enough voters have responded, including the leader of the highest view.
+    pub(super) fn on_recovery_response(&mut self, from: ReplicaId, view: View, start: Option<ViewStart>) {
+        let Self { ctx, state, peers, recovery, .. } = self;
+        if recovery.has_donor() {
+            return ctx.ignore();
+        }
+        recovery.on_role(from, Role::Follower);
+        peers[from].activity.recovery_response = Some((view, start));
+        let views = || peers.iter().filter_map(|(id, peer)| Some((id, peer.activity.recovery_response?.0)));
+        let highest = views().map(|(_, view)| view).fold(state.view(), View::max);
+        let leader = state.leader_of(highest);
+        if state.voters().count(views().map(|(id, _)| id)) >= state.voters().recovery_quorum()
+            && let Some((view, Some(start))) = peers[leader].activity.recovery_response
+            && view == highest
         {
-            self.outbox.send(from, PeerMessage::LogReport { nonce, log: self.log_report() });
+            recovery.target = Some((view, start));
+            self.fetch =
+                Some(Fetch::start(ctx, leader, view, state.commit(), start.last_op, recovery.earlier.take()));
+            self.on_recovery_progress();
         }
-        let start = match &self.role {
-            // One that has its answers will be back, and then it can help.
-            Role::Recovering(recovery) if recovery.goal.is_some() => return self.counters.ignored += 1,
-            Role::Recovering(_) => {
-                return self.outbox.send(from, PeerMessage::NotNormal { nonce, recovering: true });
-            }
-            // It leads, and that is heard: a late copy of what it asked in another view.
-            Role::Follower(follower)
-                if from == self.leader()
-                    && view <= self.view
-                    && !follower.silence.is_long(self.now, &self.config) =>
-            {
-                return self.counters.ignored += 1;
-            }
-            Role::Leader(_) => Some(self.view_start()),
-            Role::Follower(_) => None,
-            // Its view is about to begin, and then it can help.
-            Role::ViewChange(change) if change.start.is_some() => return self.counters.ignored += 1,
-            // Whoever is between two views has nothing to answer; a view that begins will end that.
-            Role::ViewChange(_) => {
-                return self.outbox.send(from, PeerMessage::NotNormal { nonce, recovering: false });
-            }
-            _ => return self.counters.ignored += 1,
-        };
-        if view > self.view && !self.may_have_promised(from) {
-            // It has promised nothing, and others are further.
-            return self.counters.ignored += 1;
-        }
-        if view > self.view || from == self.leader() {
-            // D4: below what it promised, or in the view that it led, nobody could ever answer it.
-            let view = self.view_from(self.view.next().max(view), Some(from));
-            return self.freeze_for(Intent::ChangeView { view, why: Departure::Restart });
-        }
-        if self.view >= CHANGEABLE {
-            // Whose answers count: it was said with the Welcome, and may be lost.
-            self.outbox.send(from, self.word_on_voters());
-        }
-        self.outbox.send(from, PeerMessage::RecoveryResponse { nonce, view: self.view, start });
     }
 
-    pub(super) fn on_recovery_response(
-        &mut self,
-        from: ReplicaId,
-        nonce: u64,
-        view: View,
-        start: Option<ViewStart>,
-    ) {
-        let (persisted, electorate) = (self.view, self.electorate());
-        let Role::Recovering(recovery) = &mut self.role else {
-            self.counters.ignored += 1;
+    /// Ends the recovery if the log is complete.
+    pub(super) fn on_recovery_progress(&mut self) {
+        self.recovery.timeout_at = self.ctx.now + self.ctx.config.view_change_timeout_ns;
+        let Some(((view, start), fetched)) = self.recovery.target.zip(Fetch::finish(&mut self.fetch)) else {
             return;
         };
-        if nonce != recovery.nonce || recovery.goal.is_some() {
-            self.counters.ignored += 1;
-            return;
+        if !self.install(fetched, view) {
+            return self.retry_recovery();
         }
-        recovery.also = recovery.also.without(from);
-        recovery.between = recovery.between.without(from);
-        recovery.answers[from.index()] = Some((view, start));
-        let Some((view, start)) = recovery.choose(self.config.members, electorate, persisted) else { return };
-        recovery.goal = Some((view, start));
-        recovery.give_up_at = self.now + self.config.view_change_timeout_ns;
-        let leader = leader_of(view, self.config.members);
-        let mut fetch = Fetch::new(leader, view, self.commit, start.last_op)
-            .after(recovery.earlier.take().map(|fetch| *fetch));
-        if !fetch.is_done() {
-            fetch.ask(self.now, &self.config, &mut self.outbox);
-        }
-        recovery.fetch = Some(fetch);
-        self.recover_if_fetched(true);
+        self.ctx.counters.recoveries += 1;
+        self.mark_log_intact();
+        self.ctx.report(News::Recovered { op: self.state.last_op() });
+        self.open_gate();
+        self.on_commit(view, start.commit);
     }
 
-    /// A member cannot help.
-    pub(super) fn on_not_normal(&mut self, from: ReplicaId, nonce: u64, recovering: bool) {
-        let Role::Recovering(recovery) = &mut self.role else {
-            return self.counters.ignored += 1;
-        };
-        if nonce != recovery.nonce {
-            return self.counters.ignored += 1;
-        }
-        let (set, other) = match recovering {
-            true => (&mut recovery.also, &mut recovery.between),
-            false => (&mut recovery.between, &mut recovery.also),
-        };
-        (*set, *other) = (set.with(from), other.without(from));
-    }
-
-    pub(super) fn on_log_report(&mut self, from: ReplicaId, nonce: u64, log: LogReport) {
-        match &mut self.role {
-            Role::Recovering(recovery) if recovery.nonce == nonce => recovery.survey.add(from, log),
-            _ => self.counters.ignored += 1,
-        }
-    }
-
-    /// Everything that the leader held when it answered is here: this replica is whole again. If not, and it
-    /// `flows`, there is time.
-    pub(super) fn recover_if_fetched(&mut self, flows: bool) {
-        let Role::Recovering(recovery) = &mut self.role else { return };
-        let Some((view, start)) = recovery.goal else { return };
-        let Some(fetch) = recovery.fetch.take_if(|fetch| fetch.is_done()) else {
-            if flows {
-                // However long it takes.
-                recovery.give_up_at = recovery.give_up_at.max(self.now + self.config.view_change_timeout_ns);
-            }
-            return;
-        };
-        if !self.install(fetch.take(), view) {
-            return;
-        }
-        self.counters.recoveries += 1;
-        self.is_whole_again();
-        self.outbox.push(Action::Say(News::Recovered { op: self.log.last_op() }));
-        self.open_gate(GateRole::Follow);
-        self.hear_commit(start.commit);
-    }
-
-    /// Asks one who could not know this life before. D4: not before the earlier life's programs are gone.
-    pub(super) fn ask_recovery_of(&mut self, to: ReplicaId) {
-        let Role::Recovering(recovery) = &self.role else { return };
-        if recovery.goal.is_none() && self.now >= self.config.recover_at_ns {
-            let (nonce, view) = (recovery.nonce, self.view);
-            self.outbox.send(to, PeerMessage::Recovery { nonce, view });
-        }
-    }
-
-    /// Resumes voting if the reports allow it, and tells the operator what a long wait is for.
-    fn end_survey(&mut self) {
-        let Role::Recovering(recovery) = &mut self.role else { return };
-        let (survey, between) = (std::mem::take(&mut recovery.survey), recovery.between);
-        let awaits = if recovery.goal.is_none() { self.try_resume(survey, between) } else { None };
-        let Role::Recovering(recovery) = &mut self.role else { return };
-        recovery.lost_since = if awaits.is_some() { recovery.lost_since.min(self.now) } else { NEVER };
-        if let Some(warning) = awaits
-            && self.now >= recovery.lost_since.saturating_add(self.config.lost_after_ns)
-            && recovery.awaits.replace(warning) != awaits
-        {
-            self.outbox.push(Action::Say(warning));
-        }
-    }
-
-    /// Durability `memory` has no log to resume from.
-    fn stop_if_state_is_lost(&mut self) {
-        let electorate = self.electorate();
-        let (members, quorum, needed) =
-            (electorate.size(), electorate.quorum(), electorate.recovery_quorum());
-        let (me, voters) = (self.config.me, electorate.voters());
-        let Role::Recovering(recovery) = &mut self.role else { return };
-        let lost = recovery.also.with(me).intersection(voters).len();
-        // A view needs a quorum that remembers. Without one only the leader of a view that still runs can
-        // help, together with enough others; half of an even group may have that.
-        let helpers = members - lost;
-        let nobody_is_normal = helpers == recovery.between.intersection(voters).len();
-        if helpers >= quorum || (helpers >= needed && !nobody_is_normal) {
-            recovery.lost_since = NEVER;
-        } else if recovery.lost_since == NEVER {
-            recovery.lost_since = self.now;
-        } else if self.now >= recovery.lost_since.saturating_add(self.config.lost_after_ns) {
-            self.stop(Fatal::StateLost { lost, members });
+    fn mark_log_intact(&mut self) {
+        if self.state.past().forgot() {
+            self.state.update_past(&mut self.ctx, Past::mark_intact);
         }
     }
 
     pub(super) fn recovery_tick(&mut self) {
-        let view = self.view;
-        let Role::Recovering(recovery) = &mut self.role else { return };
-        if let Some(fetch) = &mut recovery.fetch
-            && self.now >= fetch.ask_at
-        {
-            fetch.ask(self.now, &self.config, &mut self.outbox);
+        self.fetch_tick();
+        if self.ctx.now >= self.recovery.timeout_at {
+            self.retry_recovery();
         }
-        if self.now >= recovery.give_up_at {
-            recovery.begin(self.now, &self.config);
-        }
-        if self.now < recovery.tell_at {
+        let Self { ctx, recovery, .. } = self;
+        if ctx.now < recovery.request_at {
             return;
         }
-        if self.config.durable {
-            self.end_survey();
+        recovery.request_at = ctx.now + recovery.interval_ns;
+        recovery.interval_ns = (recovery.interval_ns * 2).min(ctx.config.hello_max_ns / 4);
+        let round = std::mem::take(&mut recovery.round);
+        if ctx.config.durable {
+            self.resume_or_report(round)
         } else {
-            self.stop_if_state_is_lost();
+            self.stop_if_state_is_lost(&round)
         }
-        let Role::Recovering(recovery) = &mut self.role else { return };
-        (recovery.also, recovery.between) = (ReplicaSet::EMPTY, ReplicaSet::EMPTY);
-        recovery.tell_at = self.now + recovery.tell_interval_ns;
-        recovery.tell_interval_ns = (recovery.tell_interval_ns * 2).min(self.config.hello_max_ns / 4);
-        if recovery.goal.is_none() {
-            let nonce = recovery.nonce;
-            self.send_to_others(&PeerMessage::Recovery { nonce, view });
+        if self.state.role() == Role::Recovering {
+            self.peers.others().iter().for_each(|to| self.request_recovery(to));
+        }
+    }
+
+    /// Durability `memory` has no log to resume from.
+    fn stop_if_state_is_lost(&mut self, round: &Round) {
+        let voters = self.state.voters();
+        let (members, lost) = (voters.size(), voters.count(round.recovering.with(self.ctx.config.me).iter()));
+        // A new view needs a quorum with state. Half of an even group is enough only if its view is still running.
+        let helpers = members - lost;
+        let may_be_running =
+            helpers >= voters.recovery_quorum() && helpers > voters.count(round.changing_view.iter());
+        if self.recovery.track(self.ctx.now, helpers < voters.quorum() && !may_be_running)
+            >= Some(self.ctx.config.lost_after_ns)
+        {
+            self.state.stop(&mut self.ctx, Fatal::StateLost { lost, members });
+        }
+    }
+
+    fn resume_or_report(&mut self, round: Round) {
+        let awaits = if self.recovery.has_donor() { None } else { self.try_resume(round) };
+        if self.recovery.track(self.ctx.now, awaits.is_some()) >= Some(self.ctx.config.lost_after_ns)
+            && let Some(event) = awaits
+            && self.recovery.reported.replace(event) != awaits
+        {
+            self.ctx.report(event);
+        }
+    }
+
+    /// Resumes voting if it is this replica's turn. Otherwise returns what the group waits for, if anything.
+    fn try_resume(&mut self, round: Round) -> Option<News> {
+        let (me, own, mut logs) = (self.ctx.config.me, self.log_report(), round.logs);
+        logs.add(me, own);
+        let voters = logs.voters().difference(self.fenced());
+        // A member in a view change has an intact log, although older versions send no report.
+        let others = voters.difference(logs.intact()).difference(round.changing_view);
+        if logs.is_quorum(voters.difference(others)) {
+            return None;
+        }
+        let missing = others.difference(logs.reported());
+        if !missing.is_empty() && !self.ctx.planted(Plant::S5) {
+            return Some(News::AwaitsLogs { members: missing });
+        }
+        let (next, log) = logs.best(others)?;
+        if log.state == LogState::Incomplete {
+            return Some(News::AwaitsOperator { members: others });
+        }
+        // A restart derives the lease grant from the last normal view, so that changes only after the grant has expired (L12).
+        if next == me && self.grant.has_expired(&self.ctx) {
+            self.ctx.report(News::ResumesVoting { view: own.view, op: own.last_op });
+            self.state.set_last_normal_view(own.view);
+            self.state.save_views(&mut self.ctx);
+            self.mark_log_intact();
+            self.start_view_change(self.state.next_view());
+        }
+        None
+    }
+
+    pub(crate) fn log_report(&self) -> LogReport {
+        let (state, last_op) = (self.state.past().log_state(), self.state.last_op());
+        // A damaged log may have lost the start of its last normal view. Its last entry shows which view it still belongs to.
+        let view = match self.state.log().get(last_op) {
+            Some(entry) if state != LogState::Intact => entry.view,
+            None if state != LogState::Intact && last_op == OpNumber(0) => View(0),
+            _ => self.state.last_normal_view(),
+        };
+        LogReport { state, view, last_op, voters: self.state.voters_at(last_op) }
+    }
+
+    /// Cluster time of the last op in the log, in Unix milliseconds; 0 if there is none.
+    pub(crate) fn last_op_time_ms(&self) -> u64 {
+        let batch =
+            self.state.log().get(self.state.last_op()).and_then(|entry| batch::open(&entry.payload).ok());
+        batch.map_or(self.service.clock_ms(), |(time_ms, _)| time_ms)
+    }
+
+    pub(crate) fn fenced(&self) -> ReplicaSet {
+        self.state.past().fenced()
+    }
+
+    /// The operator gives up the logs of these members.
+    pub(crate) fn fence(&mut self, members: ReplicaSet) {
+        let members = members.without(self.ctx.config.me).difference(self.fenced());
+        if !members.is_empty() {
+            self.state.update_past(&mut self.ctx, |past| {
+                past.set_fenced(past.fenced().iter().chain(members.iter()).collect())
+            });
+            for member in members.intersection(self.peers.others()).iter() {
+                self.handshake.disconnect(&mut self.ctx, &mut self.peers, member);
+            }
+        }
+    }
+
+    /// The operator accepts the loss of everything after `last_op`, where the best log ends.
+    pub(crate) fn accept_loss(&mut self, last_op: OpNumber) {
+        self.state.discard_reported_voters(last_op);
+        if self.state.role() == Role::Recovering && self.state.past().log_state() == LogState::Incomplete {
+            self.state.update_past(&mut self.ctx, |past| past.accept_loss(last_op));
+            self.ctx.report(News::LossAccepted { last_op });
         }
     }
 }

@@ -1,7 +1,6 @@
 //! Everything that applying the log changes: the machine, the client table, a command of which more parts are to
 //! come, and the history hash. Replicas that applied the same ops hold equal services; a [`Snapshot`] is a copy of one.
 
-use crate::core::Electorate;
 use crate::core::client_table::{ClientTable, Lookup};
 use crate::core::large::Partial;
 use crate::core::snapshot::{self, Restored, Snapshot, SnapshotError};
@@ -10,6 +9,7 @@ use crate::digest::{Chain, Digest};
 use crate::machine::{ANSWER_BYTES_MAX, At, Changes, Ground, Halt, StateMachine};
 use crate::wire::batch::BatchEntry;
 use crate::wire::place::Places;
+use crate::wire::voters::Electorate;
 use electrode::types::OpNumber;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 

@@ -1,24 +1,21 @@
-//! How a life begins.
+//! How an incarnation starts, and how a new group forms.
 
-use super::{
-    Absence, Action, Capacity, Clocks, Formation, Foundings, GateRole, NEVER, News, Recovery, Replica,
-    ReplicaConfig, ReplicaConfigError, Role, Silence, Stored,
-};
-use crate::core::arena::Arena;
-use crate::core::lease::Vow;
-use crate::core::log::{Log, LogEntry, NotContiguous};
-use crate::core::past::Pasts;
-use crate::core::plant::Plant;
-use crate::core::reach::Reach;
-use crate::core::said::Said;
-use crate::core::service::Service;
-use crate::core::snapshot::SnapshotError;
-use crate::core::status::Counters;
-use crate::machine::{Maker, StateMachine};
 use bytes::Bytes;
-use electrode::types::{OpNumber, View};
-use std::collections::BTreeMap;
+use electrode::types::{OpNumber, ReplicaSet, View};
 use thiserror::Error;
+
+use super::log::{LogEntry, NotContiguous};
+use super::normal::{Follower, Leader};
+use super::peers::{Handshake, Peer};
+use super::pipeline::Pipeline;
+use super::plant::Plant;
+use super::read::LeaseGrant;
+use super::service::Service;
+use super::snapshot::SnapshotError;
+use super::{
+    Action, Context, NEVER, News, Peers, Replica, ReplicaConfig, ReplicaConfigError, Role, State, Warning,
+};
+use crate::machine::{Maker, StateMachine};
 
 /// What a replica remembers of its earlier lives.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -62,20 +59,34 @@ pub enum StartError {
     Misnamed(OpNumber),
 }
 
+#[derive(Debug, Default)]
+pub struct Formation {
+    /// When the first leader stops waiting for more than a quorum.
+    open_at: Option<u64>,
+    /// The founders that were last reported as missing.
+    reported: ReplicaSet,
+}
+
+impl Formation {
+    pub fn deadline(&self) -> u64 {
+        self.open_at.unwrap_or(NEVER)
+    }
+}
+
 impl<M: StateMachine + Default> Replica<M> {
-    /// A replica in its first life.
+    /// Starts a replica without stored state.
     pub fn new(now: u64, config: ReplicaConfig) -> Result<Self, StartError> {
         Self::start(now, config, Memory::Nothing)
     }
 
-    /// A replica with what it remembers.
+    /// Starts a replica from its stored state.
     pub fn start(now: u64, config: ReplicaConfig, memory: Memory) -> Result<Self, StartError> {
         Self::start_with(now, config, memory, Maker::default())
     }
 }
 
 impl<M: StateMachine> Replica<M> {
-    /// A replica of `machines`, with what it remembers.
+    /// Starts a replica from its stored state, with a state machine from `machines`.
     pub fn start_with(
         now: u64,
         config: ReplicaConfig,
@@ -84,119 +95,113 @@ impl<M: StateMachine> Replica<M> {
     ) -> Result<Self, StartError> {
         config.validate()?;
         let memory = if config.plants.has(Plant::A17) { Memory::Nothing } else { memory };
+        let views = match memory {
+            Memory::View { view, last_normal_view } | Memory::Log { view, last_normal_view, .. } => {
+                Some((view, last_normal_view))
+            }
+            // A replacement has run before, but its directory is lost (D9).
+            Memory::Nothing => {
+                (config.past.forgot() && !config.plants.has(Plant::P17)).then(Default::default)
+            }
+        };
+        let state = State::new(&config, views.map(|(view, normal)| (config.past.recovers_in(view), normal)));
+        let ctx = Context::new(now, config);
         let mut replica = Self {
-            now,
-            wall_clock_ms: 0,
-            view: View(0),
-            last_normal_view: View(0),
-            role: Role::Forming(Silence::new(now, config.formation_timeout_ns)),
-            formation: Formation::new(now, &config),
-            pasts: Pasts::new(config.past.clone(), config.everybody()),
-            foundings: Foundings::new(config.everybody()),
-            log: Log::default(),
-            commit: OpNumber(0),
-            applied: OpNumber(0),
-            load_target: (memory == Memory::Nothing).then_some(OpNumber(0)),
-            service: Service::of(machines.make(), config.client_sessions_max),
-            machines,
-            durable: OpNumber(0),
-            stored: Default::default(),
+            peers: Peers::new(&ctx),
+            handshake: Handshake::new(&ctx, views.is_some()),
+            service: Service::of(machines.make(), ctx.config.client_sessions_max),
+            leader: Leader::new(&ctx, &state),
+            follower: Follower::new(&ctx),
+            pipeline: Pipeline::new(&ctx),
+            formation: Default::default(),
+            recovery: Default::default(),
+            reads: Default::default(),
+            sessions: Default::default(),
+            membership: Default::default(),
+            time: Default::default(),
+            pre_vote: Default::default(),
+            election: Default::default(),
+            grant: Default::default(),
             donor: Default::default(),
-            handover: None,
-            capacity: Capacity::new(config.everybody()),
-            absence: Absence::new(now, config.everybody()),
-            validator: Default::default(),
+            snapshot_trigger: Default::default(),
+            quota: Default::default(),
             stages: Default::default(),
-            tell_progress_at: 0,
-            reach: Reach::new(config.everybody(), config.payload_bytes_max),
-            clocks: Clocks::new(config.everybody()),
-            changeable: Said::new(config.everybody()),
-            heard_electorate: None,
-            placing: Default::default(),
-            vow: Vow::default(),
-            vows: Said::new(config.everybody()),
-            trains: Said::new(config.everybody()),
+
+            fetch: None,
+            intent: None,
+            leadership_transfer: None,
             diverged: None,
             bad_snapshots: 0,
-            suspects: vec![NEVER; config.everybody()],
-            attempts: 0,
-            ask_view_at: 0,
-            accepted: BTreeMap::new(),
-            payloads: Arena::default(),
-            read_result: Vec::new(),
-            outbox: Default::default(),
-            counters: Counters::default(),
-            config,
+            machines,
+            state,
+            ctx,
         };
-        if !replica.places().is_empty() && !replica.planted(Plant::P24) {
-            replica.outbox.push(Action::FollowPlaces);
+        replica.pre_vote.restart(now, replica.ctx.config.formation_timeout_ns);
+        if !replica.places().is_empty() && !replica.ctx.planted(Plant::P24) {
+            replica.ctx.push(Action::FollowPlaces);
         }
-        replica.remember(memory)?;
-        replica.formation_tick();
+        if views.is_some() {
+            replica.restart(memory)?;
+        }
+        replica.handshake.tick(&mut replica.ctx, &replica.state, &replica.peers);
+        replica.open_when_formed();
         Ok(replica)
     }
 
-    fn begin_recovery(&mut self) {
-        self.outbox.push(Action::Say(News::Recovers { view: self.view }));
-        self.role = Role::Recovering(Box::new(Recovery::new(self.now, &self.config)));
-    }
-
-    fn remember(&mut self, memory: Memory) -> Result<(), StartError> {
-        let forgot = self.config.past.forgot() && !self.planted(Plant::P17);
-        self.formation.begun = memory != Memory::Nothing || forgot;
-        match memory {
-            // D9: it has run before, and all that it kept is lost.
-            Memory::Nothing if forgot => {
-                self.inherit_vow();
-                self.view = self.config.past.recovers_in(View(0));
-                self.begin_recovery();
+    fn restart(&mut self, memory: Memory) -> Result<(), StartError> {
+        self.grant = LeaseGrant::inherited(&self.ctx, &self.state);
+        let is_intact = matches!(memory, Memory::Log { .. }) && !self.state.past().forgot();
+        if let Memory::Log { snapshot, log, .. } = memory {
+            if let Some((op, bytes)) = snapshot {
+                self.restore(op, &bytes)?;
             }
-            Memory::Nothing => {}
-            Memory::View { view, last_normal_view } => {
-                (self.view, self.last_normal_view) = (self.config.past.recovers_in(view), last_normal_view);
-                self.inherit_vow();
-                self.begin_recovery();
-                if self.planted(Plant::P11) && self.leader() == self.config.me {
-                    self.open_gate(GateRole::Lead);
-                }
-            }
-            Memory::Log { view, last_normal_view, snapshot, log } => {
-                (self.view, self.last_normal_view) = (self.config.past.recovers_in(view), last_normal_view);
-                self.inherit_vow();
-                if let Some((op, bytes)) = snapshot {
-                    self.take_state(op, &bytes)?;
-                }
-                // Storage forgets whole files: some of what it still has may be in the snapshot.
-                let first = self.log.last_op();
-                for entry in log.into_iter().filter(|entry| entry.last > first) {
-                    self.log.append(entry)?;
-                }
-                self.durable = self.log.last_op();
-                // A replica that is started often must not let its log grow with each start.
-                self.stored = Stored::of(self.log.payload_bytes());
-                if self.config.past.forgot() {
-                    self.begin_recovery();
-                } else {
-                    self.resume();
-                }
-            }
+            // Storage deletes whole segments, so the log may overlap the snapshot.
+            let covered = self.state.last_op();
+            log.into_iter()
+                .filter(|entry| entry.last > covered)
+                .try_for_each(|entry| self.state.append(entry))?;
+            self.on_log_stored();
+        }
+        if self.state.is_own_view() && self.ctx.planted(Plant::P11) {
+            self.open_gate();
+        } else if !is_intact {
+            self.ctx.report(News::Recovers { view: self.state.view() });
+            self.start_recovery(false);
+        } else if self.state.is_own_view() {
+            // It never leads this view again, whether the view had started or not (L11).
+            self.start_view_change(self.state.next_view());
+        } else {
+            self.await_view(self.state.last_normal_view() < self.state.view());
         }
         Ok(())
     }
 
-    /// Mode `disk`: nothing that was acknowledged is missing, so this is as if the replica had been away. Its
-    /// gate is closed and it does not know what has become of its view.
-    fn resume(&mut self) {
-        if self.leader() == self.config.me && self.planted(Plant::P11) {
-            self.open_gate(GateRole::Lead);
-        } else if self.leader() == self.config.me {
-            // L11: never again in this view, whether it had begun or not.
-            let view = self.next_view();
-            self.start_view_change(view);
-        } else {
-            // In a view that had begun for it, it has no vote to give.
-            let voted = self.last_normal_view < self.view;
-            self.enter_view_change(voted);
+    pub(super) fn may_start_view(&self) -> bool {
+        self.handshake.may_start(&self.ctx, &self.state, &self.peers)
+    }
+
+    /// In view 0, a follower opens its gate once it has admitted the leader. The leader needs all founders or, after a wait, a quorum.
+    pub(super) fn open_when_formed(&mut self) {
+        let open_at = self.formation.open_at.take();
+        if self.state.role() != Role::Forming || !self.may_start_view() {
+            return;
+        }
+        let Self { ctx, state, .. } = self;
+        let admitted =
+            self.peers.matching(Peer::is_admitted).intersection(ReplicaSet::all(ctx.config.members));
+        if state.is_own_view() && admitted.len() >= ctx.config.quorum() {
+            self.formation.open_at = open_at.or(Some(ctx.now + ctx.config.formation_wait_ns));
+        }
+        let has_leader = !state.is_own_view() && admitted.contains(state.leader());
+        if has_leader || admitted.len() == ctx.config.members || ctx.now >= self.formation.deadline() {
+            self.open_gate();
+        }
+    }
+
+    pub(super) fn report_unmet_founders(&mut self) {
+        let members = self.peers.unmet_founders(&self.ctx);
+        if std::mem::replace(&mut self.formation.reported, members) != members {
+            self.ctx.warn(Warning::Missing { members });
         }
     }
 }

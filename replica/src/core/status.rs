@@ -1,8 +1,6 @@
 //! How a replica is: what `StatusReply` carries as JSON, and what tests compare.
 
-use crate::core::Replica;
 use crate::digest::Digest;
-use crate::machine::StateMachine;
 use electrode::types::{OpNumber, ReplicaId, View};
 use serde::{Deserialize, Serialize};
 
@@ -90,36 +88,6 @@ pub struct Transfer {
 
 fn is_zero(number: &u64) -> bool {
     *number == 0
-}
-
-impl<M: StateMachine> Replica<M> {
-    /// Everything that can be said in numbers.
-    pub fn status(&self) -> Status {
-        Status {
-            id: self.config.me,
-            view: self.view,
-            last_normal_view: self.last_normal_view,
-            role: self.role(),
-            observes: !self.electorate().has(self.config.me),
-            voters: (self.electorate().since > OpNumber(0))
-                .then(|| self.electorate().voters().iter().collect()),
-            leader: self.leader(),
-            last_op: self.log.last_op(),
-            commit: self.commit,
-            applied: self.applied,
-            digest: self.service.digest(),
-            log_first_op: self.log.first_op(),
-            log_bytes: self.log.payload_bytes() as u64,
-            keys: self.service.keys() as u64,
-            state_bytes: self.service.state_bytes(),
-            state_bytes_max: self.state_bytes_max(),
-            refused_writes: self.refused_writes(),
-            client_sessions: self.service.client_sessions() as u64,
-            diverged: self.diverged,
-            transfer: self.transfer(),
-            counters: self.counters,
-        }
-    }
 }
 
 /// Events since the replica was made.

@@ -1,490 +1,427 @@
-//! View change (VR section 4.2) under the rules of the fast path: freeze, drain, persist, then vote (U3).
+//! View change (VR section 4.2). With the fast path, a replica freezes, drains and persists before it votes (U3).
 //!
 //! ```text
-//!  Normal ── a quorum suspects the leader, or somebody left ──> Freezing ──on_frozen──> ViewChange
-//!  ViewChange, leader of the view:  votes of a quorum ──> fetch the best log ──> Normal (Leader)
-//!  ViewChange, everybody else:      StartView ──> fetch what is missing ──> Normal (Follower)
+//!  next leader:  votes of a quorum ──> fetch the best log ──> Leader
+//!  the others:   StartView ──> fetch what is missing ──> Follower
 //! ```
 //!
-//! A vote says what its sender holds, not what is in it: the new leader fetches what it lacks from the voter
-//! with the best log, whose log stays as it is while the vote stands. Old log and old `last_normal_view` are
-//! replaced together, once everything is there (U6).
+//! A vote describes a log and does not contain it. The voter's log stays unchanged while the vote stands (U6).
 
-use super::electorate::{CHANGEABLE, Electorate};
-use super::fetch::Fetch;
-use super::{Departure, GateRole, Intent, NEVER, Replica, Role};
-use crate::core::plant::Plant;
-use crate::machine::StateMachine;
-use crate::wire::peer::{PeerMessage, ViewStart, Vote};
-use electrode::types::{OpNumber, ReplicaId, View};
+use std::cmp::Ordering;
 use std::ops::Range;
 
-/// Who took long to say that it has left may have a slow disk, and writes so many times as much before the view begins for it.
-const SAVES_TO_COME: u64 = 3;
-/// Times [`view_change_timeout_ns`](super::ReplicaConfig::view_change_timeout_ns) that this is waited for at most.
-const SAVES_PATIENCE: u64 = 40;
+use electrode::types::{OpNumber, ReplicaId, View};
 
-/// Between two views.
-#[derive(Debug)]
-pub(super) struct ViewChange {
-    /// This replica has promised: its log stands until the view has begun.
-    pub voted: bool,
-    /// When each member last said that it waits for this view to begin, too. Who has not said so lately may have left for where
-    /// it is served.
-    seen: Vec<u64>,
-    /// At the leader of the view.
-    votes: Vec<Option<(Vote, Electorate)>>,
-    /// The view's log, on its way here.
-    pub fetch: Option<Fetch>,
-    /// What the view begins with, once that is known.
-    pub start: Option<ViewStart>,
-    /// When this replica left, or could vote if that is later.
+use super::plant::Plant;
+use super::transfer::Fetch;
+use super::{Context, Departure, Electorate, Intent, NEVER, Replica, Role, State};
+use crate::machine::StateMachine;
+use crate::wire::compat;
+use crate::wire::peer::{PeerMessage, ViewStart, Vote};
+
+/// A member that was slow to announce the view may have a slow disk, and needs this many more syncs before the view starts.
+const SYNCS_TO_COME: u64 = 3;
+/// The longest wait for those syncs, in view change timeouts.
+const SYNC_TIMEOUTS_MAX: u64 = 40;
+
+#[derive(Debug, Default)]
+pub struct Election {
+    /// False if the view had already started for this replica before a restart.
+    has_vote: bool,
+    /// The log that the view starts with, once it is known.
+    start: Option<ViewStart>,
+    /// When this replica left the last view or became free to vote, whichever is later.
     since: u64,
-    /// From the first word of the view's leader on, for as long as it may be saving the view's log.
-    leader_saves: Range<u64>,
-    tell_at: u64,
-    /// When this replica is free to vote, if it is not (L12).
+    /// While the next leader may be syncing its log, counted from its first message.
+    leader_syncs: Range<u64>,
+    announce_at: u64,
+    /// When the lease grant ends, if the vote waits for that (L12).
     vote_at: u64,
-    give_up_at: u64,
+    timeout_at: u64,
+    /// View changes since the last commit.
+    attempts: u32,
+    /// Limits the rate of AskStartView, in every role.
+    ask_start_at: u64,
 }
 
-impl ViewChange {
-    pub(super) fn deadline(&self) -> u64 {
-        self.tell_at
-            .min(self.vote_at)
-            .min(self.give_up_at)
-            .min(self.fetch.as_ref().map_or(NEVER, |fetch| fetch.ask_at))
+impl Election {
+    pub fn deadline(&self) -> u64 {
+        self.announce_at.min(self.vote_at).min(self.timeout_at)
     }
 
-    pub(super) fn add_member(&mut self) {
-        self.seen.push(NEVER);
-        self.votes.push(None);
+    pub fn reset_backoff(&mut self) {
+        self.attempts = 0;
+    }
+
+    pub fn has_vote(&self) -> bool {
+        self.has_vote
+    }
+
+    pub fn is_decided(&self) -> bool {
+        self.start.is_some()
+    }
+
+    /// A transfer that makes progress may take any time.
+    fn extend(&mut self, ctx: &Context) {
+        self.timeout_at = self.timeout_at.max(ctx.now + ctx.config.view_change_timeout_ns);
+    }
+
+    /// Estimates the remaining syncs from the time so far. A replica neither sends nor receives while it syncs (D3).
+    fn sync_time(&self, ctx: &Context) -> u64 {
+        let elapsed = if ctx.planted(Plant::S4) { 0 } else { ctx.now.saturating_sub(self.since) };
+        (SYNCS_TO_COME * elapsed).min(SYNC_TIMEOUTS_MAX * ctx.config.view_change_timeout_ns)
+    }
+}
+
+fn own_vote(ctx: &Context, state: &State) -> (Vote, Electorate) {
+    let last_entry = state.log().get(state.last_op()).filter(|_| ctx.planted(Plant::B1));
+    let last_normal_view = last_entry.map_or(state.last_normal_view(), |entry| entry.view);
+    (Vote { last_normal_view, last_op: state.last_op(), commit: state.commit() }, state.voters())
+}
+
+/// How much of the log is certainly part of the new view's log. The logs of one view are prefixes of its leader's. Of any other log,
+/// only the committed part is certain.
+fn common_prefix(ctx: &Context, state: &State, start: ViewStart) -> OpNumber {
+    let limit = match state.last_normal_view() {
+        _ if ctx.planted(Plant::B2) => start.length,
+        view if view == state.view() && (ctx.planted(Plant::P4) || ctx.planted(Plant::P5)) => start.last_op,
+        // The replica was in this view before a restart, and the leader's message may be old.
+        view if view == state.view() => state.last_op(),
+        view if view == start.origin => start.length,
+        _ => state.commit(),
+    };
+    limit.min(state.last_op()).max(state.commit())
+}
+
+/// A learner only asks for the view.
+fn announcement(state: &State) -> PeerMessage {
+    let view = state.view();
+    if state.takes_part_in_elections() {
+        PeerMessage::StartViewChange { view }
+    } else {
+        PeerMessage::AskStartView { view }
     }
 }
 
 impl<M: StateMachine> Replica<M> {
-    /// The gate is frozen and the log drained (U1, U2): leave for `view` and vote.
+    fn is_changing_view(&self) -> bool {
+        self.state.role() == Role::ViewChange
+    }
+
+    /// Reports when the process or the kernel last received a valid packet from the leader (U9).
+    pub fn on_leader_heard(&mut self, at: u64) {
+        if matches!(self.state.role(), Role::Follower | Role::Freezing) && at > self.pre_vote.heard_at() {
+            self.pre_vote.restart(at, self.ctx.config.leader_timeout_ns);
+        }
+    }
+
+    pub(super) fn pre_vote_tick(&mut self) {
+        if self.ctx.now >= self.pre_vote.deadline() {
+            let may_start = self.may_start_view();
+            self.pre_vote.suspect(&mut self.ctx, &self.state, &mut self.peers, may_start);
+            if may_start { self.leave_if_suspected() } else { self.report_unmet_founders() }
+        }
+    }
+
+    pub(super) fn on_suspect(&mut self, from: ReplicaId, view: View) {
+        match view.cmp(&self.state.view()) {
+            Ordering::Less => self.send_start_view(from),
+            // Announcing that view gets a StartView from its leader, or else completes the others' pre-vote.
+            Ordering::Greater => self.leave_for(view, Departure::Others),
+            Ordering::Equal => {
+                self.peers[from].activity.suspected_at = self.ctx.now;
+                self.leader.heartbeat_now(self.ctx.now);
+                self.leave_if_suspected();
+            }
+        }
+    }
+
+    fn leave_if_suspected(&mut self) {
+        if self.pre_vote.has_passed(&self.ctx, &self.state, &self.peers) && self.may_start_view() {
+            self.leave_for(self.state.next_view(), Departure::Silence);
+        }
+    }
+
+    /// Moves to `view` and votes. The gate is frozen and drained.
     pub(super) fn start_view_change(&mut self, view: View) {
-        debug_assert!(view > self.view);
-        self.go_to(view);
-        self.counters.view_changes += 1;
-        self.enter_view_change(true);
-        // D3: on disk before the vote leaves.
-        if !self.planted(Plant::P3) {
-            self.save_state();
+        debug_assert!(view > self.state.view());
+        self.advance_view(view);
+        self.ctx.counters.view_changes += 1;
+        self.await_view(true);
+        if !self.ctx.planted(Plant::P3) {
+            self.state.save_views(&mut self.ctx);
         }
-        self.tell_view_change();
-        self.vote_for_itself();
+        self.ctx.broadcast(&announcement(&self.state));
+        self.cast_vote();
     }
 
-    /// The others get their votes with the word that this replica has left ([`Self::tell_view_change`]).
-    fn vote_for_itself(&mut self) {
-        if self.leader() == self.config.me && self.may_vote() {
-            let (vote, who) = (self.vote(), self.electorate());
-            self.on_vote(self.config.me, vote, who);
-        }
+    /// Moves to a view that has started. The gate is frozen and drained.
+    pub(super) fn join_view(&mut self, view: View, start: ViewStart) {
+        self.advance_view(view);
+        self.await_view(true);
+        self.state.save_views(&mut self.ctx);
+        self.fetch_log(self.state.leader(), start);
     }
 
-    /// L12: nothing is owed any more.
-    pub(super) fn vote_when_free(&mut self) {
-        let Role::ViewChange(change) = &mut self.role else { return };
-        change.vote_at = NEVER;
-        self.tell_vote(self.leader());
-        self.vote_for_itself();
-    }
-
-    /// Between the views, in the current one. With `voted` the caller sees to it that the vote is told.
-    pub(super) fn enter_view_change(&mut self, voted: bool) {
-        let config = &self.config;
-        // Fewer in a row than it takes to overflow: the time doubles with every attempt up to eightfold.
-        let attempts = self.attempts.min(3);
-        self.attempts += 1;
-        self.role = Role::ViewChange(Box::new(ViewChange {
-            voted,
-            seen: vec![NEVER; config.everybody()],
-            votes: vec![None; config.everybody()],
-            fetch: None,
+    /// Waits for the current view to start.
+    pub(super) fn await_view(&mut self, has_vote: bool) {
+        self.enter(Role::ViewChange);
+        self.peers.forget_hosts();
+        let Self { ctx, grant, election, .. } = self;
+        let since = ctx.now.max(grant.until());
+        *election = Election {
+            has_vote,
             start: None,
-            since: self.now.max(self.vow.until),
-            leader_saves: 0..0,
-            tell_at: self.now + config.resend_ns,
-            vote_at: if self.may_vote() { NEVER } else { self.vow.until },
-            // Not before there can be votes.
-            give_up_at: self.now.max(self.vow.until) + (config.view_change_timeout_ns << attempts),
-        }));
-        self.forget_suspicions();
-        self.forget_hosts();
-    }
-
-    fn vote(&self) -> Vote {
-        let (last_op, commit) = (self.log.last_op(), self.commit);
-        let last_normal_view = match self.log.get(last_op) {
-            Some(entry) if self.planted(Plant::B1) => entry.view,
-            _ => self.last_normal_view,
+            since,
+            leader_syncs: 0..0,
+            announce_at: ctx.now + ctx.config.resend_ns,
+            vote_at: if grant.has_expired(ctx) { NEVER } else { grant.until() },
+            timeout_at: since + (ctx.config.view_change_timeout_ns << election.attempts.min(3)),
+            attempts: election.attempts.saturating_add(1),
+            ask_start_at: election.ask_start_at,
         };
-        Vote { last_normal_view, last_op, commit }
     }
 
-    fn tell_view_change(&mut self) {
-        self.send_to_others(&self.word_of_waiting());
-        self.tell_vote(self.leader());
-    }
-
-    /// What one says who waits for the view to begin. Without a vote it only asks.
-    fn word_of_waiting(&self) -> PeerMessage {
-        let view = self.view;
-        if self.has_a_say() {
-            PeerMessage::StartViewChange { view }
-        } else {
-            PeerMessage::AskStartView { view }
+    /// A member has left all views before `view`, so it serves no more reads under a lease from them.
+    pub(super) fn on_member_left(&mut self, member: ReplicaId, view: View) {
+        if self.grant.release(&self.ctx, &self.state, member, view) && self.is_changing_view() {
+            self.election.vote_at = NEVER;
+            self.cast_vote();
         }
     }
 
-    /// To one who could not know this life before.
-    pub(super) fn tell_view_change_to(&mut self, to: ReplicaId) {
-        self.outbox.send(to, self.word_of_waiting());
-        if to == self.leader() {
-            self.tell_vote(to);
+    fn cast_vote(&mut self) {
+        self.send_vote();
+        if self.state.is_own_view() && self.grant.has_expired(&self.ctx) {
+            self.count_vote(self.ctx.config.me, own_vote(&self.ctx, &self.state));
         }
     }
 
-    fn tell_vote(&mut self, leader: ReplicaId) {
-        let Role::ViewChange(change) = &self.role else { return };
-        if change.voted && leader != self.config.me && self.may_vote() && self.has_a_say() {
-            // First: with the votes it has all that it leads by.
-            self.tell_host(leader);
-            let (view, vote) = (self.view, self.vote());
-            let message = if view < CHANGEABLE {
-                PeerMessage::DoViewChange { view, vote }
-            } else {
-                PeerMessage::DoViewChangeAmong { view, vote, who: self.electorate() }
-            };
-            self.outbox.send(leader, message);
+    fn send_vote(&mut self) {
+        let Self { ctx, state, .. } = self;
+        if self.election.has_vote
+            && !state.is_own_view()
+            && self.grant.has_expired(ctx)
+            && state.takes_part_in_elections()
+        {
+            // The info goes first, because the leader needs it as soon as it has the votes.
+            self.peers.send_info(ctx, state, state.leader());
+            let (vote, voters) = own_vote(ctx, state);
+            ctx.send(state.leader(), compat::vote_message(state.view(), vote, voters));
         }
     }
 
-    /// Something is on disk. Nobody was spoken to meanwhile, so the time for a view to begin has not been running.
+    /// Repeats the announcement and the vote for a peer that has only now met this incarnation.
+    pub(super) fn repeat_view_change(&mut self, to: ReplicaId) {
+        self.ctx.send(to, announcement(&self.state));
+        if to == self.state.leader() {
+            self.send_vote();
+        }
+    }
+
+    /// A sync has ended. Its time does not count towards the view change timeout.
     pub(crate) fn on_saved(&mut self, now: u64) {
-        let took = if self.planted(Plant::S4) { 0 } else { now.saturating_sub(self.now) };
-        self.advance(now);
-        if let Role::ViewChange(change) = &mut self.role {
-            change.give_up_at += took;
+        if !self.ctx.planted(Plant::S4) {
+            self.election.timeout_at += now.saturating_sub(self.ctx.now);
         }
-    }
-
-    /// How long disks may yet take for this view, by how long they have: nobody speaks, nor listens, while he saves (D3).
-    fn time_for_saves(&self) -> u64 {
-        let Role::ViewChange(change) = &self.role else { return 0 };
-        let took = if self.planted(Plant::S4) { 0 } else { self.now.saturating_sub(change.since) };
-        (SAVES_TO_COME * took).min(SAVES_PATIENCE * self.config.view_change_timeout_ns)
+        self.ctx.advance(now);
     }
 
     pub(super) fn on_start_view_change(&mut self, from: ReplicaId, view: View) {
-        self.has_left(from, view);
-        match view.cmp(&self.view) {
-            std::cmp::Ordering::Less => self.tell_start(from),
-            std::cmp::Ordering::Greater => {
-                self.freeze_for(Intent::ChangeView { view, why: Departure::Others });
-            }
-            std::cmp::Ordering::Equal => {
-                let (by_leader, saves_ns) = (from == self.leader(), self.time_for_saves());
-                if let Role::ViewChange(change) = &mut self.role {
-                    let is_first = std::mem::replace(&mut change.seen[from.index()], self.now) == NEVER;
-                    if by_leader {
-                        if is_first {
-                            change.leader_saves = self.now..self.now + saves_ns;
-                        } else if self.now >= change.leader_saves.start + self.config.view_change_timeout_ns {
-                            // Who goes on waiting does not save.
-                            change.leader_saves.end = self.now;
-                        }
-                        // It may have come too late for the vote.
-                        self.tell_vote(from);
+        self.on_member_left(from, view);
+        let now = self.ctx.now;
+        match view.cmp(&self.state.view()) {
+            Ordering::Less => self.send_start_view(from),
+            Ordering::Greater => self.leave_for(view, Departure::Others),
+            Ordering::Equal if self.is_changing_view() => {
+                let is_first = std::mem::replace(&mut self.peers[from].activity.waiting_at, now) == NEVER;
+                if from == self.state.leader() {
+                    let election = &mut self.election;
+                    if is_first {
+                        election.leader_syncs = now..now + election.sync_time(&self.ctx);
+                    } else if now >= election.leader_syncs.start + self.ctx.config.view_change_timeout_ns {
+                        // A leader that keeps announcing is not syncing.
+                        election.leader_syncs.end = now;
                     }
-                } else {
-                    // It waits for the view to begin, so its leader is silent for it, too. Without its voice
-                    // those who entered might never be a quorum once the leader is gone.
-                    self.suspects[from.index()] = self.now;
-                    self.tell_start(from);
-                    self.leave_if_suspected();
+                    // It may have entered the view after the vote arrived.
+                    self.send_vote();
                 }
             }
-        }
-    }
-
-    /// `who` votes by the sender's log; where that cannot change nobody says so.
-    pub(super) fn on_do_view_change(
-        &mut self,
-        from: ReplicaId,
-        view: View,
-        vote: Vote,
-        who: Option<Electorate>,
-    ) {
-        let founders = (view < CHANGEABLE).then(|| Electorate::founders(self.config.members));
-        let Some(who) = who.or(founders) else { return self.counters.ignored += 1 };
-        if super::leader_of(view, self.config.members) != self.config.me || view < self.view {
-            self.counters.ignored += 1;
-            return;
-        }
-        if view > self.view {
-            // The voter tells again once it hears that we follow.
-            return self.freeze_for(Intent::ChangeView { view, why: Departure::Others });
-        }
-        match &self.role {
-            Role::ViewChange(_) => self.on_vote(from, vote, who),
-            Role::Leader(_) => self.tell_start(from),
-            _ => self.counters.ignored += 1,
-        }
-    }
-
-    /// A vote for the view that this replica is to lead.
-    fn on_vote(&mut self, from: ReplicaId, vote: Vote, who: Electorate) {
-        let Role::ViewChange(change) = &mut self.role else { return };
-        change.seen[from.index()] = self.now;
-        if !change.voted || vote.last_normal_view >= self.view {
-            self.counters.ignored += 1;
-            return;
-        }
-        change.votes[from.index()] = Some((vote, who));
-        if change.start.is_none() {
-            self.choose();
-        }
-    }
-
-    /// Once votes of a quorum are here, the best log among them holds all that was ever committed. It is also the one that says who
-    /// votes (M4).
-    fn choose(&mut self) {
-        let own = (self.vote(), self.electorate());
-        let (me, view) = (self.config.me, self.view);
-        let founders = self.planted(Plant::P21).then(|| Electorate::founders(self.config.members));
-        let Role::ViewChange(change) = &mut self.role else { return };
-        let rank = |vote: &Vote| (vote.last_normal_view, vote.last_op);
-        let votes =
-            || (0..).map(ReplicaId).zip(&change.votes).filter_map(|(from, vote)| Some((from, (*vote)?)));
-        let mut best = (me, own);
-        let mut commit = own.0.commit;
-        for (from, vote) in votes() {
-            commit = commit.max(vote.0.commit);
-            if rank(&vote.0) > rank(&best.1.0) {
-                best = (from, vote);
+            Ordering::Equal => {
+                // The leader is silent for that member too. Without it, the followers might never complete a pre-vote.
+                self.peers[from].activity.suspected_at = now;
+                self.send_start_view(from);
+                self.leave_if_suspected();
             }
         }
-        let (donor, (vote, electorate)) = best;
-        let electorate = founders.unwrap_or(electorate);
-        if electorate.count(votes().map(|(from, _)| from)) < electorate.quorum() {
+    }
+
+    pub(super) fn on_do_view_change(&mut self, from: ReplicaId, view: View, vote: (Vote, Electorate)) {
+        match view.cmp(&self.state.view()) {
+            _ if self.state.leader_of(view) != self.ctx.config.me => self.ctx.ignore(),
+            Ordering::Less => self.ctx.ignore(),
+            // The voter repeats its vote when it hears the announcement.
+            Ordering::Greater => self.leave_for(view, Departure::Others),
+            Ordering::Equal if self.is_changing_view() => self.count_vote(from, vote),
+            Ordering::Equal => self.send_start_view(from),
+        }
+    }
+
+    /// The best log among a quorum holds every committed op. It also determines who the voters are (M4).
+    fn count_vote(&mut self, from: ReplicaId, vote: (Vote, Electorate)) {
+        let Self { ctx, state, peers, .. } = self;
+        peers[from].activity.waiting_at = ctx.now;
+        if !self.election.has_vote || vote.0.last_normal_view >= state.view() {
+            return ctx.ignore();
+        }
+        peers[from].activity.vote = Some(vote);
+        let (mut donor, (mut best, mut voters), mut commit) =
+            (ctx.config.me, own_vote(ctx, state), state.commit());
+        for (member, (vote, its_voters)) in
+            peers.iter().filter_map(|(id, peer)| Some((id, peer.activity.vote?)))
+        {
+            commit = commit.max(vote.commit);
+            if (vote.last_normal_view, vote.last_op) > (best.last_normal_view, best.last_op) {
+                (donor, best, voters) = (member, vote, its_voters);
+            }
+        }
+        if ctx.planted(Plant::P21) {
+            voters = Electorate::founders(ctx.config.members);
+        }
+        if self.election.is_decided()
+            || !voters.is_quorum(peers.matching(|peer| peer.activity.vote.is_some()))
+        {
             return;
         }
-        if !electorate.has(me) {
-            // Somebody took this replica for a voter that is none any more.
-            let view = self.next_view();
-            return self.start_view_change(view);
+        if !voters.has(ctx.config.me) {
+            // A member with an old log took this replica for a voter.
+            return self.start_view_change(self.state.next_view());
         }
-        let start = ViewStart {
-            origin: vote.last_normal_view,
-            length: vote.last_op,
-            last_op: vote.last_op,
-            commit: commit.min(vote.last_op),
-        };
-        change.start = Some(start);
-        let keep = self.common_with(&start);
-        self.fetch_for_view(Fetch::new(donor, view, keep, start.length));
+        let Vote { last_normal_view: origin, last_op, .. } = best;
+        self.fetch_log(donor, ViewStart { origin, length: last_op, last_op, commit: commit.min(last_op) });
     }
 
-    /// How much of the own log is surely in the log that a view begins with. Within one view all logs are
-    /// prefixes of its leader's; of anything else only what is committed is sure (B2).
-    fn common_with(&self, start: &ViewStart) -> OpNumber {
-        let common = if self.planted(Plant::B2) {
-            self.log.last_op().min(start.length)
-        } else if self.last_normal_view == self.view && (self.planted(Plant::P4) || self.planted(Plant::P5)) {
-            self.log.last_op().min(start.last_op)
-        } else if self.last_normal_view == self.view {
-            // Of this very view, before a restart: all of it, for what the leader said may be old.
-            self.log.last_op()
-        } else if self.last_normal_view == start.origin {
-            self.log.last_op().min(start.length)
-        } else {
-            self.commit
-        };
-        common.max(self.commit)
-    }
-
-    /// The leader of the view has its quorum and fetches the log, which may take its time. It gives up by itself
-    /// when nothing comes; to leave before that would throw away what it has.
+    /// The next leader has its quorum and is fetching the log. It times out by itself if that stalls.
     pub(super) fn on_fetching(&mut self, from: ReplicaId, view: View) {
-        let by_leader = from == self.leader() && view == self.view;
-        match &mut self.role {
-            Role::ViewChange(change) if by_leader && change.start.is_none() => {
-                change.give_up_at = change.give_up_at.max(self.now + self.config.view_change_timeout_ns);
-            }
-            _ => self.counters.ignored += 1,
+        if self.is_changing_view()
+            && (from, view) == (self.state.leader(), self.state.view())
+            && !self.election.is_decided()
+        {
+            self.election.extend(&self.ctx);
+        } else {
+            self.ctx.ignore();
         }
     }
 
-    /// The view has begun, says its leader.
     pub(super) fn on_start_view(&mut self, from: ReplicaId, view: View, start: ViewStart) {
-        if super::leader_of(view, self.config.members) != from || view < self.view {
-            self.counters.ignored += 1;
-            return;
-        }
-        if view > self.view {
-            return self.freeze_for(Intent::EnterView { view, start });
-        }
-        // U6, P4: in normal operation the view has begun here too, and more may have been logged since.
-        if matches!(&self.role, Role::ViewChange(change) if change.start.is_none()) {
-            self.follow_start(start);
-        } else if self.planted(Plant::P4) && matches!(self.role, Role::Follower(_)) {
-            self.freeze_for(Intent::EnterView { view, start });
-        } else {
-            self.counters.ignored += 1;
-        }
-    }
-
-    /// Gate frozen: leaves for a view that has begun already.
-    pub(super) fn enter_view(&mut self, view: View, start: ViewStart) {
-        self.go_to(view);
-        self.enter_view_change(true);
-        self.save_state();
-        self.follow_start(start);
-    }
-
-    /// Gate frozen: fetch what is missing of the view's log, as its follower.
-    fn follow_start(&mut self, start: ViewStart) {
-        let (donor, view) = (self.leader(), self.view);
-        let keep = self.common_with(&start);
-        let Role::ViewChange(change) = &mut self.role else { return };
-        change.start = Some(start);
-        self.fetch_for_view(Fetch::new(donor, view, keep, start.last_op));
-    }
-
-    fn fetch_for_view(&mut self, mut fetch: Fetch) {
-        if self.planted(Plant::P7) {
-            self.log.truncate_suffix(fetch.keep());
-        }
-        let Role::ViewChange(change) = &mut self.role else { return };
-        if !fetch.is_done() {
-            fetch.ask(self.now, &self.config, &mut self.outbox);
-        }
-        change.fetch = Some(fetch);
-        self.enter_if_fetched(true);
-    }
-
-    /// Everything is here: the view begins for this replica. If not, and it `flows`, there is time.
-    pub(super) fn enter_if_fetched(&mut self, flows: bool) {
-        let view = self.view;
-        let Role::ViewChange(change) = &mut self.role else { return };
-        let Some(start) = change.start else { return };
-        let Some(fetch) = change.fetch.take_if(|fetch| fetch.is_done()) else {
-            if change.fetch.is_some() && flows {
-                // However long it takes.
-                change.give_up_at = change.give_up_at.max(self.now + self.config.view_change_timeout_ns);
+        match view.cmp(&self.state.view()) {
+            _ if self.state.leader_of(view) != from => self.ctx.ignore(),
+            Ordering::Greater => self.freeze_for(Intent::EnterView { view, start }),
+            Ordering::Equal if self.is_changing_view() && !self.election.is_decided() => {
+                self.fetch_log(from, start)
             }
-            return;
+            Ordering::Equal if self.ctx.planted(Plant::P4) && self.state.is_follower() => {
+                self.freeze_for(Intent::EnterView { view, start })
+            }
+            // A follower may have logged more since the view started (U6).
+            _ => self.ctx.ignore(),
+        }
+    }
+
+    fn fetch_log(&mut self, donor: ReplicaId, start: ViewStart) {
+        let keep = common_prefix(&self.ctx, &self.state, start);
+        if self.ctx.planted(Plant::P7) {
+            let _ = self.state.truncate(keep);
+        }
+        self.election.start = Some(start);
+        self.fetch = Some(Fetch::start(&mut self.ctx, donor, self.state.view(), keep, start.last_op, None));
+        self.on_view_log_progress();
+    }
+
+    /// Starts the view if its log is complete.
+    pub(super) fn on_view_log_progress(&mut self) {
+        let Some((start, fetched)) = self.election.start.zip(Fetch::finish(&mut self.fetch)) else {
+            return self.election.extend(&self.ctx);
         };
-        if !self.install(fetch.take(), view) {
+        if !self.install(fetched, self.state.view()) {
+            self.election.start = None;
             return;
         }
-        if self.leader() == self.config.me {
-            self.lead(start);
+        self.open_gate();
+        if self.state.is_leader() {
+            self.start_view(
+                start,
+                if self.ctx.config.durable { self.election.sync_time(&self.ctx) } else { 0 },
+            );
         } else {
-            self.open_gate(GateRole::Follow);
-            self.hear_commit(start.commit);
+            self.on_commit(self.state.view(), start.commit);
         }
     }
 
-    /// Opens as leader and tells the others how the view began (L8: nothing of an older view counts).
-    fn lead(&mut self, start: ViewStart) {
-        // Without a log nothing more is saved.
-        let saves_ns = if self.config.durable { self.time_for_saves() } else { 0 };
-        self.open_gate(GateRole::Lead);
-        self.commit = self.commit.max(start.commit);
-        self.apply_committed();
-        let Role::Leader(leader) = &mut self.role else { return };
-        leader.start = start;
-        leader.helped_at = self.now + saves_ns;
-        leader.contact.ask_later(saves_ns);
-        let view = self.view;
-        let start = self.view_start();
-        self.send_to_others(&PeerMessage::StartView { view, start });
-        // L10: the inherited ops commit with this one, by acks of this view.
-        self.prepare_barrier();
-    }
-
-    /// How the view began, at its leader.
-    pub(super) fn view_start(&self) -> ViewStart {
-        let Role::Leader(leader) = &self.role else { unreachable!("asked of leaders only") };
-        ViewStart { last_op: self.log.last_op(), commit: self.commit, ..leader.start }
-    }
-
-    /// Whoever is behind hears from the leader how its view began.
-    pub(super) fn tell_start(&mut self, to: ReplicaId) {
-        if matches!(self.role, Role::Leader(_)) {
-            let (view, start) = (self.view, self.view_start());
-            self.outbox.send(to, PeerMessage::StartView { view, start });
-        } else {
-            self.counters.ignored += 1;
+    pub(super) fn send_start_view(&mut self, to: ReplicaId) {
+        if !self.state.is_leader() {
+            return self.ctx.ignore();
         }
+        self.ctx.send(
+            to,
+            PeerMessage::StartView { view: self.state.view(), start: self.leader.view_start(&self.state) },
+        );
     }
 
-    /// A packet of a later view went by: ask how it began. Its leader knows; who claims it does not matter.
+    /// A packet of a later view arrived. The replica asks that view's leader, so the packet need not be trusted.
     pub fn on_newer_view(&mut self, now: u64, view: View) {
-        self.advance(now);
-        let leader = super::leader_of(view, self.config.members);
-        let waits = matches!(self.role, Role::Stopped | Role::Recovering(_) | Role::Freezing(_));
-        if view <= self.view || leader == self.config.me || waits || self.now < self.ask_view_at {
-            return;
+        let Self { ctx, state, election, .. } = self;
+        ctx.advance(now);
+        let can_join = !matches!(state.role(), Role::Stopped | Role::Recovering | Role::Freezing);
+        if can_join
+            && view > state.view()
+            && state.leader_of(view) != ctx.config.me
+            && ctx.now >= election.ask_start_at
+        {
+            election.ask_start_at = ctx.now + ctx.config.repair_retry_ns;
+            ctx.send(state.leader_of(view), PeerMessage::AskStartView { view });
         }
-        self.ask_view_at = self.now + self.config.repair_retry_ns;
-        self.outbox.send(leader, PeerMessage::AskStartView { view });
     }
 
     pub(super) fn view_change_tick(&mut self) {
-        let (leader, electorate) = (self.leader(), self.electorate());
-        if matches!(&self.role, Role::ViewChange(change) if self.now >= change.vote_at) {
-            self.vote_when_free();
+        let now = self.ctx.now;
+        if now >= self.election.vote_at {
+            self.election.vote_at = NEVER;
+            self.cast_vote();
         }
-        let Role::ViewChange(change) = &mut self.role else { return };
-        if let Some(fetch) = &mut change.fetch
-            && self.now >= fetch.ask_at
-        {
-            fetch.ask(self.now, &self.config, &mut self.outbox);
+        self.fetch_tick();
+        if self.is_changing_view() && now >= self.election.timeout_at {
+            self.on_view_change_timeout();
         }
-        if self.now >= change.give_up_at {
-            let began = change.start.is_some() && leader != self.config.me;
-            let lasts =
-                if self.config.plants.has(Plant::S1) { NEVER } else { self.config.view_change_timeout_ns };
-            let lately = self.now.saturating_sub(lasts);
-            change.seen[self.config.me.index()] = self.now;
-            let seen = (0..).map(ReplicaId).zip(&change.seen);
-            let waiting = seen.filter(|(_, at)| **at != NEVER && **at >= lately).map(|(member, _)| member);
-            let may_begin = began || self.now < change.leader_saves.end;
-            if !may_begin
-                && electorate.count(waiting) >= electorate.quorum()
-                && electorate.has(self.config.me)
-            {
-                let view = self.next_view();
-                return self.start_view_change(view);
-            }
-            // The view began, but its leader or what it sends is slow, perhaps gone: it is asked again, and if
-            // it does not answer either, the next view is tried. Alone a higher number would help nobody.
-            change.give_up_at = self.now + self.config.view_change_timeout_ns;
-            let chose = change.start.is_some();
-            (change.fetch, change.start) = (None, None);
-            if chose && leader == self.config.me {
-                // Whoever had the best log may have lost it. Those who still have theirs say so again.
-                change.votes.fill(None);
-                self.vote_for_itself();
+        if self.is_changing_view() && now >= self.election.announce_at {
+            self.election.announce_at =
+                now + self.ctx.config.resend_ns.min(self.ctx.config.view_change_timeout_ns / 4).max(1);
+            self.ctx.broadcast(&announcement(&self.state));
+            self.send_vote();
+            if self.fetch.is_some() && self.state.is_own_view() {
+                self.ctx.broadcast(&PeerMessage::Fetching { view: self.state.view() });
             }
         }
-        let Role::ViewChange(change) = &mut self.role else { return };
-        if self.now >= change.tell_at {
-            // Often enough for one that is lost not to matter.
-            change.tell_at =
-                self.now + self.config.resend_ns.min(self.config.view_change_timeout_ns / 4).max(1);
-            let fetching = change.fetch.is_some() && leader == self.config.me;
-            self.tell_view_change();
-            if fetching {
-                let view = self.view;
-                self.send_to_others(&PeerMessage::Fetching { view });
-            }
+    }
+
+    /// Tries the next view if a quorum is waiting. Otherwise a higher number would not help, so the replica retries this one.
+    fn on_view_change_timeout(&mut self) {
+        let Self { ctx, state, peers, election, .. } = self;
+        // A member that has not announced the view recently may have moved on.
+        let window = if ctx.planted(Plant::S1) { NEVER } else { ctx.config.view_change_timeout_ns };
+        let waiting =
+            peers.matching(|peer| ctx.is_within(peer.activity.waiting_at, window)).with(ctx.config.me);
+        let may_start =
+            (election.is_decided() && !state.is_own_view()) || ctx.now < election.leader_syncs.end;
+        if !may_start && state.voters().is_quorum(waiting) && state.voters().has(ctx.config.me) {
+            return self.start_view_change(self.state.next_view());
+        }
+        election.extend(ctx);
+        self.fetch = None;
+        if election.start.take().is_some() && state.is_own_view() {
+            // The donor may have lost its log. The other voters repeat their votes.
+            peers.activities().for_each(|activity| activity.vote = None);
+            self.cast_vote();
         }
     }
 }

@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 use super::files::Files;
 use super::{Empty, Persisted, StorageError, checked};
 use crate::client::session::random_id;
-use crate::core::CHANGEABLE;
 use crate::storage::Durability;
+use crate::wire::compat;
 
 /// Its name.
 pub const FILE: &str = "replica.json";
@@ -179,7 +179,7 @@ impl StateFile {
         let Self { durability, lived, .. } = *self;
         let state =
             State { id, durability, lived, incarnation, born, view, last_normal_view, config_hash, met };
-        let schema = if state.view < CHANGEABLE { SCHEMA } else { SCHEMA_CHANGEABLE };
+        let schema = if compat::is_reconfigurable(state.view) { SCHEMA_CHANGEABLE } else { SCHEMA };
         checked::write(files, FILE, schema, &state)
     }
 }

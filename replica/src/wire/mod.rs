@@ -2,9 +2,12 @@
 
 pub mod batch;
 pub mod codec;
+pub(crate) mod compat;
 mod fields;
+pub(crate) mod log_report;
 pub mod message;
 pub mod peer;
 pub mod place;
 pub mod progress;
 pub(crate) mod recovery;
+pub(crate) mod voters;

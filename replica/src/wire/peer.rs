@@ -35,7 +35,8 @@ mod plausible;
 mod repeated;
 mod voices;
 
-use crate::core::{Electorate, LogReport};
+use super::log_report::LogReport;
+use super::voters::Electorate;
 use bytes::Bytes;
 use electrode::types::{OpNumber, View};
 use serde::{Deserialize, Serialize};

@@ -5,7 +5,7 @@ use electrode::types::{OpNumber, ReplicaId};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::core::LogReport;
+use super::log_report::LogReport;
 
 const BYTES: usize = 128;
 

@@ -1,7 +1,7 @@
 //! The time of the group, whatever the clocks do.
 
 use super::*;
-use crate::core::capacity::UNBOUNDED;
+use crate::core::peers::UNBOUNDED;
 use crate::wire::peer::Vote;
 
 /// Any time of day.

@@ -24,7 +24,7 @@ fn search(listed: usize, sessions: u64, first_target: usize) -> Search {
             follower.places().next(id(member), op(member.into()), None, address(u16::from(member) + 1));
         from(&mut follower, 0, 0, PeerMessage::Place(place));
     }
-    follower.view = View(CHANGEABLE.0 + LEADER as u64);
+    follower.state.unchecked().set_view(View(CHANGEABLE.0 + LEADER as u64));
     let mut config = crate::node::config::ClusterConfig::new(1, (1..=listed as u16).map(address).collect());
     config.observers = listed - 3;
     let (group, start, mut search) = (Group::new(&config), Instant::now(), Search::default());

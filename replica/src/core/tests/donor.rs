@@ -107,7 +107,7 @@ fn a_member_has_time_to_take_a_large_state_over() {
     replica.on_snapshot(0, op(1), vec![0; 200 << 20].into());
     for (ms, kept) in [(19_999, Some(op(1))), (20_000, None)] {
         replica.on_tick(ms * MS);
-        assert_eq!(replica.donor.keeps_after(), kept);
+        assert_eq!(replica.fetchers().map(|(_, holds)| holds).min(), kept);
     }
 }
 
@@ -122,7 +122,7 @@ fn the_log_behind_a_snapshot_may_take_the_room_of_a_state() {
             drain(replica);
             replica.on_quorum(0, op(at));
         }
-        replica.shrink_log();
+        replica.compact_log(op(0));
         (replica.status().log_first_op.0, replica.status().log_bytes)
     };
     write(&mut replica, 1..=1);
@@ -181,7 +181,7 @@ fn a_busy_leader_gives_little_at_a_time() {
     commit(&mut replica, 2);
     replica.on_peer_message(MS, id(1), life(1), question(32 << 10));
     let portion = given(&mut replica);
-    assert_eq!(portion, 4 * replica.reach.chunk_bytes(id(0), id(1)));
+    assert_eq!(portion, 4 * replica.peers.chunk_bytes(id(1)));
     replica.on_tick(MS + 150_000);
     assert_eq!((given(&mut replica), replica.next_deadline()), (0, Some(MS + 200_000)));
     replica.on_tick(MS + 200_000);
@@ -331,15 +331,20 @@ fn a_snapshot_that_was_left_unread_is_not_kept_by_repairs() {
     let (mut replica, _parts) = giving();
     from(&mut replica, 9000 * MS, 1, PeerMessage::NeedPrepares { view: View(0), have: op(1), upto: op(2) });
     replica.on_tick(10_000 * MS);
-    assert_eq!(replica.donor.keeps_after(), None);
+    assert_eq!(replica.fetchers().map(|(_, holds)| holds).min(), None);
 }
 
 #[test]
 fn who_asks_for_what_is_forgotten_waits_for_no_writer() {
-    let (mut replica, _parts) = giving();
-    replica.donor.gifts[0].bytes = Some(SnapshotStream::as_read(&vec![7; 8 << 20].into()));
+    let mut replica = leading(3);
+    ask(&mut replica, 0, 1, 1, &set("v"));
+    drain(&mut replica);
+    replica.on_quorum(0, op(1));
+    from(&mut replica, 0, 1, PeerMessage::GetSnapshot { op: op(0), offset: 0 });
+    replica.on_snapshot_stream(0, op(1), SnapshotStream::as_read(&vec![7; 8 << 20].into()));
     for (ms, offset) in [(0, 5 << 20), (1, 1), (2000, 1)] {
         from(&mut replica, ms * MS, 1, PeerMessage::GetSnapshot { op: op(1), offset });
     }
-    assert!(replica.donor.gifts[0].is_stalled(3001 * MS));
+    from(&mut replica, 3001 * MS, 2, PeerMessage::GetSnapshot { op: op(0), offset: 0 });
+    assert_eq!(replica.fetchers().collect::<Vec<_>>(), [(id(2), op(1))], "the stalled member yields");
 }

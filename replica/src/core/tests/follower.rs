@@ -208,8 +208,8 @@ fn a_snapshot_that_cannot_be_used_is_fetched_again() {
 
     let mut replica = following(3);
     for tries in 1..=3 {
-        let refused = replica.take_fetched(op(3), &bad).unwrap_err();
-        assert_eq!(refused == crate::core::install::Refused::Stopped, tries == 3);
+        assert!(!replica.restore_fetched(op(3), &bad));
+        assert_eq!(replica.role() == RoleName::Stopped, tries == 3);
     }
     assert!(matches!(drain(&mut replica)[..], [Action::Fatal(Fatal::Snapshot { .. })]));
 }

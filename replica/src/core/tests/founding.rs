@@ -9,7 +9,7 @@ fn old(of: u8) -> u32 {
 }
 
 fn founding_of(replica: &mut Replica) -> u64 {
-    replica.pasts.own.founding()
+    replica.state.past().founding()
 }
 
 /// Replica `me` of three, with the directory that it had when replica 0 founded the group before.
@@ -166,7 +166,7 @@ fn whoever_never_says_of_which_founding_it_is_is_believed_in_the_end() {
     let welcome = PeerMessage::Welcome { config_hash: HASH, incarnation: life(0), born: life(3) };
     let questions = (0..).take_while(|_| {
         leader.on_peer_message(1000 * MS, id(3), life(3), welcome.clone());
-        leader.formation.incarnation(id(3)).is_none()
+        leader.peers[id(3)].incarnation().is_none()
     });
     assert_eq!(questions.count(), 8);
 }
@@ -192,7 +192,7 @@ fn half_of_all_members_do_not_end_one_that_was_away_while_voters_changed() {
             let actions = drain(&mut replica);
             let warning = Action::Warn(Warning::OtherFounding { member: id(stranger) });
             assert_eq!(actions.contains(&warning), !ends, "{stranger}: {actions:?}");
-            assert_eq!(matches!(replica.role, Role::Stopped), ends);
+            assert_eq!(replica.role() == RoleName::Stopped, ends);
         }
     }
 }

@@ -139,7 +139,7 @@ fn one_request_a_prepare_pipelines_up_to_the_window() {
     assert_eq!(prepares(&actions), [(1, 1), (2, 2), (3, 3)]);
     let refused = |client, why: &[u8]| (client, ReplyStatus::TryAgain, why.to_vec());
     assert_eq!(replies(&actions), [refused(4, b"busy"), refused(5, b"busy")]);
-    let late = replica.config.leader_timeout_ns;
+    let late = replica.ctx.config.leader_timeout_ns;
     ask(&mut replica, late, 4, 1, &set("v"));
     assert_eq!(replies(&drain(&mut replica)), [refused(4, b"alone")], "nobody has acknowledged anything");
     replica.on_quorum(late, op(1));

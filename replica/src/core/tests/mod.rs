@@ -30,19 +30,21 @@ mod view_change;
 mod votes;
 
 use super::*;
-use crate::core::status::Status;
+use crate::core::log::LogEntry;
+use crate::core::status::{RoleName, Status};
 use crate::test_store::{Command, FLEETING, Store};
 use crate::wire::batch::{self, BatchEntry};
 use crate::wire::message::{ClientRequest, Packet, ReplyStatus};
-use crate::wire::peer::Refusal;
+use crate::wire::peer::{PeerMessage, Refusal};
 use bytes::Bytes;
-use electrode::types::ReplicaSet;
+use electrode::types::{ReplicaId, ReplicaSet, View};
 use std::net::SocketAddr;
 
 /// What is replicated does not matter here.
 type Replica = super::Replica<Store>;
 
 const MS: u64 = 1_000_000;
+const CHANGEABLE: View = crate::wire::compat::first_reconfigurable_view(ReplicaId(0));
 const HASH: u64 = 0xc0ffee;
 
 /// Reads number themselves apart from writes.

@@ -65,7 +65,7 @@ fn nobody_counts_their_voices() {
     let mut follower = Replica::new(0, with_observer(1)).unwrap();
     [0, 2, OBSERVER].into_iter().for_each(|peer| introduce(&mut follower, 0, peer));
     drain(&mut follower);
-    let late = 2 * follower.config.leader_timeout_ns;
+    let late = 2 * follower.ctx.config.leader_timeout_ns;
     follower.on_tick(late);
     for message in [
         PeerMessage::Suspect { view: View(0) },
@@ -94,7 +94,7 @@ fn whoever_comes_without_a_memory_is_taken() {
 #[test]
 fn one_that_is_added_is_heard_in_every_role_and_counts_for_nothing() {
     // Only in such views is anybody listened to who did not found the group.
-    let late = View(crate::core::electorate::CHANGEABLE.0 + 1);
+    let late = View(CHANGEABLE.0 + 1);
     let mut candidate = following(3);
     candidate.on_peer_message(0, id(0), life(0), PeerMessage::StartViewChange { view: late });
     candidate.on_frozen(0, 0);

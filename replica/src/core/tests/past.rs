@@ -269,7 +269,7 @@ fn what_is_given_up_is_said_and_so_is_a_copy_that_is_found_out_too_late() {
 #[test]
 fn a_member_that_cannot_run_the_first_release_has_to_answer() {
     let proofs: [fn(&mut Replica, u8); 3] = [
-        |replica, _| replica.view = CHANGEABLE,
+        |replica, _| replica.state.set_view(CHANGEABLE),
         |replica, _| replica.exclude_first_release(),
         |replica, peer| {
             let voters = PeerMessage::Voters { who: Electorate::founders(5), members: 5 };
@@ -279,12 +279,12 @@ fn a_member_that_cannot_run_the_first_release_has_to_answer() {
     for (prove, peer) in proofs.into_iter().flat_map(|prove| [(prove, 2), (prove, 3)]) {
         let mut replica = Replica::new(0, config(0, 5)).unwrap();
         introduce(&mut replica, 0, 2);
-        replica.pasts.own.be_of(77);
+        replica.state.update_past(&mut replica.ctx, |past| past.be_of(77));
         prove(&mut replica, peer);
         for _ in 0..300 {
             let welcome = PeerMessage::Welcome { config_hash: HASH, incarnation: life(0), born: life(peer) };
             replica.on_peer_message(0, id(peer), LIFE, welcome);
         }
-        assert_ne!(replica.formation.incarnation(id(peer)), Some(LIFE), "replica {peer}");
+        assert_ne!(replica.peers[id(peer)].incarnation(), Some(LIFE), "replica {peer}");
     }
 }

@@ -156,7 +156,7 @@ fn what_clients_get_is_no_jumbo_frame() {
     let mut leader = jumbo_leader();
     [1, 2].into_iter().for_each(|peer| drop(from(&mut leader, 0, peer, reached_by(1000))));
     assert_eq!(
-        (leader.reach.of_all(), leader.reach.chunk_bytes(id(0), id(1))),
+        (leader.peers.client_payload_bytes(), leader.peers.chunk_bytes(id(1))),
         (400, 400 - PEER_MESSAGE_ROOM)
     );
 }

@@ -158,7 +158,7 @@ fn a_leader_reads_by_itself_while_a_quorum_owes_it_that() {
 fn a_lease_ends_before_its_grants_despite_slew_and_coarse_clock_lag() {
     for grant_ms in [40, 100, 300] {
         let follower = following_with(ReplicaConfig { vow_ns: grant_ms * MS, ..promising(1, 5) });
-        let mut leader = lending([follower.own_vow() / MS; 4]);
+        let mut leader = lending([follower.config().announced_grant_ns() / MS; 4]);
         acknowledged(&mut leader, &[1, 3]);
         leader.read_by_lease(1100 * MS);
         // Chrony's default limit is 1/12, and that of the kernel's tick adjustment is 1/10.

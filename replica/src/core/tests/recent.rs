@@ -1,7 +1,7 @@
 //! Writes that members of the first release do not know.
 
 use super::*;
-use crate::core::{CHANGEABLE, Electorate};
+use crate::core::Electorate;
 use crate::wire::peer::Vote;
 
 fn recent() -> Vec<u8> {

@@ -107,7 +107,7 @@ fn who_is_behind_sends_reads_to_the_leader_for_a_while() {
 #[test]
 fn reads_wait_longer_where_commits_are_told_later() {
     let mut replica = reader(1, 3);
-    replica.config.commit_notice_delay_ns = 10 * MS;
+    replica.ctx.config.commit_notice_delay_ns = 10 * MS;
     read(&mut replica, 0, 8);
     tell(&mut replica, 1, &[(1, 0), (2, 50)]);
     for (ms, sent_on) in [(79, 0), (80, 1)] {

@@ -1,7 +1,7 @@
 //! A member gets a vote, or gives it back.
 
 use super::*;
-use crate::core::{CHANGEABLE, Electorate, Obstacle, VoteChange, Waits};
+use crate::core::{Electorate, Obstacle, VoteChange, Waits};
 use crate::wire::peer::Vote;
 
 const NEWCOMER: u8 = 3;
@@ -74,7 +74,7 @@ fn acknowledge(replica: &mut Replica, peers: &[u8]) {
 
 /// What a change comes to once all have acknowledged the probe.
 fn with_all(replica: &mut Replica, member: u8, votes: bool, only_tries: bool) -> VoteChange {
-    let now = replica.now;
+    let now = replica.ctx.now;
     assert_eq!(
         replica.change_vote(now, id(member), votes, only_tries),
         VoteChange::UnderWay(Waits::RollCall)
@@ -282,7 +282,7 @@ fn voters_come_and_go_with_the_log() {
     let mut replica = changeable_leader();
     with_all(&mut replica, NEWCOMER, true, false);
     drain(&mut replica);
-    replica.log.truncate_suffix(op(2));
+    replica.state.unchecked().truncate(op(2)).unwrap();
     assert_eq!(replica.electorate(), founders());
     assert_eq!(with_all(&mut replica, 2, false, false), VoteChange::UnderWay(Waits::Commit));
     replica.on_quorum(0, op(4));
@@ -290,7 +290,7 @@ fn voters_come_and_go_with_the_log() {
     let bytes = replica.service().snapshot(op(4)).encode();
     let (restored, _) = crate::core::service::Service::<Store>::restore(&bytes, 8).unwrap();
     assert_eq!(restored.electorate(), Some(Electorate::new(op(4), voters(&[0, 1]))));
-    replica.log.truncate_prefix(op(4));
+    replica.state.compact(op(4), 0);
     assert_eq!(replica.electorate().voters(), voters(&[0, 1]));
 }
 

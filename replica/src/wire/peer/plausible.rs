@@ -4,7 +4,7 @@
 //! promised and stored, and leave no way on.
 
 use super::{PeerMessage, ViewStart};
-use crate::core::CHANGEABLE;
+use crate::wire::compat;
 use electrode::types::{OpNumber, View};
 
 /// More views than a group goes through in a very long life.
@@ -37,9 +37,7 @@ impl PeerMessage {
 
     /// Whether a correct member can have sent this to a replica in view `own`.
     pub fn is_plausible(&self, own: View) -> bool {
-        let is_near = |view: &View, own: View| view.0 <= own.0.saturating_add(VIEWS_AHEAD_MAX);
-        // A newcomer is in view 0, and voters may have changed.
-        let views = |view: &View| is_near(view, own) || *view >= CHANGEABLE && is_near(view, CHANGEABLE);
+        let views = |view: &View| compat::is_reachable(*view, own, VIEWS_AHEAD_MAX);
         let ops = |op: &OpNumber| op.0 <= OP_MAX;
         let starts = |start: &ViewStart| {
             views(&start.origin) && ops(&start.length) && ops(&start.last_op) && ops(&start.commit)

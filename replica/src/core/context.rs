@@ -1,0 +1,107 @@
+//! What every component needs: the configuration, the time and the output queue.
+
+use std::collections::VecDeque;
+use std::net::SocketAddr;
+
+use bytes::BytesMut;
+use electrode::types::ReplicaId;
+
+use super::action::{Action, Warning};
+use super::arena::Arena;
+use super::config::ReplicaConfig;
+use super::log::LogEntry;
+use super::news::News;
+use super::plant::Plant;
+use super::status::Counters;
+use super::tally::Tally;
+use crate::wire::peer::PeerMessage;
+
+/// A deadline that never comes.
+pub const NEVER: u64 = u64::MAX;
+
+#[derive(Debug)]
+pub struct Context {
+    pub config: ReplicaConfig,
+    /// Monotonic nanoseconds.
+    pub now: u64,
+    /// Unix time; 0 if it is unknown.
+    pub wall_clock_ms: u64,
+    pub counters: Counters,
+    pub responses: Tally,
+    /// Backs log entries and queued reads.
+    pub payloads: Arena,
+    datagrams: Arena,
+    actions: VecDeque<Action>,
+}
+
+impl Context {
+    pub fn new(now: u64, config: ReplicaConfig) -> Self {
+        let (counters, responses, payloads, datagrams, actions) = Default::default();
+        Self { config, now, wall_clock_ms: 0, counters, responses, payloads, datagrams, actions }
+    }
+
+    /// Time never goes back, whatever the driver's clock does.
+    pub fn advance(&mut self, now: u64) {
+        self.now = self.now.max(now);
+    }
+
+    /// Whether `at` is at most `window_ns` ago. [`NEVER`] is not.
+    pub fn is_within(&self, at: u64, window_ns: u64) -> bool {
+        at != NEVER && at >= self.now.saturating_sub(window_ns)
+    }
+
+    pub fn planted(&self, plant: Plant) -> bool {
+        self.config.plants.has(plant)
+    }
+
+    /// Counts an input that belongs to another view, role or incarnation.
+    pub fn ignore(&mut self) {
+        self.counters.ignored += 1;
+    }
+
+    pub fn push(&mut self, action: Action) {
+        self.actions.push_back(action);
+    }
+
+    pub fn report(&mut self, event: News) {
+        self.push(Action::Say(event));
+    }
+
+    pub fn warn(&mut self, warning: Warning) {
+        self.push(Action::Warn(warning));
+    }
+
+    pub fn send(&mut self, to: ReplicaId, message: PeerMessage) {
+        self.push(Action::Send { to, message });
+    }
+
+    pub fn broadcast(&mut self, message: &PeerMessage) {
+        self.config.others().iter().for_each(|to| self.send(to, message.clone()));
+    }
+
+    /// A Hello also serves as a ping, and makes the peer repeat its info.
+    pub fn send_hello(&mut self, to: ReplicaId) {
+        self.send(to, PeerMessage::Hello { config_hash: self.config.config_hash, born: self.config.born });
+    }
+
+    /// Queues a datagram of at most `bytes_max` for a client.
+    pub fn send_datagram(&mut self, to: SocketAddr, bytes_max: usize, write: impl FnOnce(&mut BytesMut)) {
+        let bytes = self.datagrams.build(bytes_max, write);
+        self.push(Action::Reply { to, bytes });
+    }
+
+    #[inline]
+    pub fn pop(&mut self) -> Option<Action> {
+        self.actions.pop_front()
+    }
+
+    /// Removes the next append from the queue, unless a log has to be installed before it.
+    pub fn pop_append(&mut self) -> Option<LogEntry> {
+        let writes_log = |action: &Action| matches!(action, Action::LogAppend(_) | Action::InstallLog { .. });
+        let at = self.actions.iter().position(writes_log)?;
+        match matches!(self.actions[at], Action::LogAppend(_)).then(|| self.actions.remove(at))? {
+            Some(Action::LogAppend(entry)) => Some(entry),
+            _ => None,
+        }
+    }
+}

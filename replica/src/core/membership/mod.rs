@@ -1,0 +1,291 @@
+//! Membership changes while the group serves (M2, M3, M7).
+//!
+//! The operator repeats a request until it is done. Each time, the [`Planner`] says what the leader does next or what it waits for.
+//!
+//! Before the leader relies on a member, that member must acknowledge a probe: the next op, or a barrier if no client writes.
+//! Heartbeats and earlier acks prove too little, because a member that is recovering or whose disk has stalled still responds.
+
+mod status;
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+use electrode::abi::MEMBERS_MAX;
+use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
+
+use super::context::{Context, NEVER};
+use super::peers::Peers;
+use super::pipeline::Pipeline;
+use super::plant::Plant;
+use super::state::State;
+use crate::wire::peer::PeerMessage;
+use crate::wire::place::Place;
+pub use status::{Obstacle, VoteChange, Waits};
+
+/// The change that a probe is for.
+#[derive(Copy, Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Purpose {
+    Vote(ReplicaId),
+    Move(ReplicaId),
+}
+
+#[derive(Debug, Default)]
+pub struct Membership {
+    role_since: u64,
+    /// The op of each open probe, and its deadline.
+    probes: BTreeMap<Purpose, (OpNumber, u64)>,
+    /// The last address change that this replica ordered.
+    last_move: (View, OpNumber),
+    gossip_at: u64,
+}
+
+impl Membership {
+    /// Call when the role has changed.
+    pub fn reset(&mut self, now: u64) {
+        self.role_since = now;
+        self.probes.clear();
+    }
+
+    pub fn deadline(&self, state: &State) -> u64 {
+        if state.past().places.is_empty() { NEVER } else { self.gossip_at }
+    }
+
+    /// A member that missed an address change may no longer hear the leader, so all members compare their addresses periodically.
+    pub fn tick(&mut self, ctx: &mut Context, state: &State) {
+        if ctx.now >= self.deadline(state) {
+            self.gossip_at = ctx.now + ctx.config.hello_max_ns;
+            ctx.broadcast(&PeerMessage::Places { sum: state.past().places.sum() });
+        }
+    }
+
+    pub fn on_gossip(ctx: &mut Context, state: &State, from: ReplicaId, their_sum: u64) {
+        let places = &state.past().places;
+        if their_sum != places.sum() {
+            places.iter().for_each(|place| ctx.send(from, PeerMessage::Place(*place)));
+        }
+        if their_sum > places.sum() {
+            ctx.send(from, PeerMessage::Places { sum: places.sum() });
+        }
+    }
+}
+
+/// The op that makes a change.
+pub enum Change {
+    Voters(ReplicaSet),
+    Address(Place),
+}
+
+/// Why the leader orders no op now.
+pub enum Blocked {
+    Status(VoteChange),
+    /// It has to start a leadership transfer first.
+    Transfer(Waits),
+}
+
+type Plan<T = Change> = Result<T, Blocked>;
+
+fn report<T>(status: VoteChange) -> Plan<T> {
+    Err(Blocked::Status(status))
+}
+
+fn wait_if(condition: bool, reason: Waits) -> Plan<()> {
+    if condition { report(VoteChange::UnderWay(reason)) } else { Ok(()) }
+}
+
+fn refuse_if(condition: bool, reason: Obstacle) -> Plan<()> {
+    if condition { report(VoteChange::Refused(reason)) } else { Ok(()) }
+}
+
+/// Plans one step of a change at the leader.
+pub struct Planner<'a> {
+    pub membership: &'a mut Membership,
+    pub ctx: &'a mut Context,
+    pub state: &'a State,
+    pub peers: &'a Peers,
+    pub pipeline: &'a mut Pipeline,
+    /// The length of the log with which the view started.
+    pub inherited: OpNumber,
+    pub is_transferring: bool,
+    pub dry_run: bool,
+}
+
+impl Planner<'_> {
+    /// Promotes a learner or demotes a voter.
+    pub fn set_vote(mut self, member: ReplicaId, votes: bool) -> Plan {
+        refuse_if(!self.peers.contains(member), Obstacle::Unknown(member))?;
+        let current = self.state.voters();
+        let is_pending = current.since > self.state.commit();
+        if current.has(member) == votes {
+            return wait_if(is_pending, Waits::Commit).and(report(VoteChange::Done));
+        }
+        if votes && !self.responsive().contains(member) {
+            self.ctx.send_hello(member);
+            return report(VoteChange::UnderWay(Waits::Answer(member)));
+        }
+        let voters = if votes { current.voters().with(member) } else { current.voters().without(member) };
+        self.require_support()?;
+        self.require_feasible(member, voters)?;
+        if self.dry_run {
+            return self.require_progress(member, voters, false).and(report(VoteChange::Possible));
+        }
+        // The first change starts a view that rules out a rollback, so a change that will be refused must not get that far.
+        if !self.state.is_reconfigurable() && !self.is_transferring && self.state.commit() > OpNumber(0) {
+            self.require_progress(member, voters, false)?;
+        }
+        self.require_settled_view()?;
+        wait_if(is_pending, Waits::Other)?;
+        let ops = if votes { self.lag(member) } else { 0 };
+        if ops > 0 && self.pipeline.is_idle() {
+            // A follower acknowledges a snapshot only with the next op.
+            self.pipeline.push_barrier(self.ctx);
+        }
+        wait_if(ops > 0, Waits::Log { member, ops })?;
+        self.require_command_boundary()?;
+        self.require_progress(member, voters, votes)?;
+        if member == self.ctx.config.me {
+            Err(Blocked::Transfer(Waits::Successor(member)))
+        } else {
+            Ok(Change::Voters(voters))
+        }
+    }
+
+    /// Moves a member, or adds the next one as a learner.
+    pub fn set_address(mut self, member: ReplicaId, from: Option<SocketAddr>, to: SocketAddr) -> Plan {
+        let (next, places) = (self.ctx.config.everybody(), &self.state.past().places);
+        refuse_if(member.index() > next.min(MEMBERS_MAX - 1), Obstacle::NotNext { member, next })?;
+        wait_if(self.membership.last_move > (self.state.view(), self.state.commit()), Waits::Commit)?;
+        let is_there = |place: &Place| place.address == to && from.is_none_or(|from| place.overrules(from));
+        if places.get(member).map_or(self.ctx.config.votes(member) && from == Some(to), is_there) {
+            return report(VoteChange::Done);
+        }
+        let is_running = from.is_some_and(|from| from != to) && self.responsive().contains(member);
+        if is_running {
+            self.require_quorum_without(member)?;
+        }
+        self.require_support()?;
+        if self.dry_run {
+            self.membership.probes.remove(&Purpose::Move(member));
+            return report(VoteChange::Possible);
+        }
+        wait_if(is_running, Waits::Stop(member))?;
+        self.order_address(places.next(member, self.state.last_op().next(), from, to))
+    }
+
+    fn order_address(&mut self, place: Place) -> Plan {
+        self.require_settled_view()?;
+        self.require_command_boundary()?;
+        self.membership.last_move = (self.state.view(), place.since);
+        Ok(Change::Address(place))
+    }
+
+    fn responsive(&self) -> ReplicaSet {
+        self.peers.responsive(self.ctx)
+    }
+
+    /// Every responsive member must understand membership changes (M5).
+    fn require_support(&mut self) -> Plan<()> {
+        let mut others = self.responsive().without(self.ctx.config.me).iter();
+        let Some(old) = others.find(|other| !self.peers[*other].supports_reconfiguration()) else {
+            return Ok(());
+        };
+        self.ctx.send_hello(old);
+        report(VoteChange::UnderWay(Waits::Release(old)))
+    }
+
+    fn require_feasible(&mut self, member: ReplicaId, voters: ReplicaSet) -> Plan<()> {
+        refuse_if(voters.is_empty(), Obstacle::Last(member))?;
+        // A new leader has not heard from its followers yet, and takes all members for responsive.
+        let is_new = self.ctx.now < self.membership.role_since + self.ctx.config.step_down_ns;
+        let mut others = self.responsive().without(self.ctx.config.me).iter();
+        if let Some(to) = others.find(|other| voters.contains(member) && !self.peers[*other].knows(member)) {
+            self.ctx.send_hello(to);
+            wait_if(self.state.past().places.get(member).is_some(), Waits::Commit)?;
+            wait_if(is_new && self.state.is_reconfigurable(), Waits::Others)?;
+            return report(VoteChange::Refused(Obstacle::Stranger { member, to }));
+        }
+        let healthy = self.responsive().iter().filter(|other| *other == member || self.lag(*other) == 0);
+        let Some(obstacle) = self.missing_quorum(voters, healthy.collect()) else { return Ok(()) };
+        wait_if(is_new, Waits::Others).and(report(VoteChange::Refused(obstacle)))
+    }
+
+    /// The error if `healthy` lacks a quorum of `voters` or of the current voters.
+    fn missing_quorum(&self, voters: ReplicaSet, healthy: ReplicaSet) -> Option<Obstacle> {
+        [voters, self.state.voters().voters()].into_iter().find_map(|voters| {
+            let (there, size, quorum) =
+                (voters.intersection(healthy).len(), voters.len(), voters.len() / 2 + 1);
+            (there < quorum).then_some(Obstacle::Quorum { there, size, quorum })
+        })
+    }
+
+    /// Quorums of the old and new voters must acknowledge a probe (M3). A learner that is being promoted never causes a refusal,
+    /// because it may still be catching up. With `awaits_member` it is waited for.
+    fn require_progress(&mut self, member: ReplicaId, voters: ReplicaSet, awaits_member: bool) -> Plan<()> {
+        let (confirmed, timed_out) = self.poll_probe(Purpose::Vote(member));
+        let obstacle = self
+            .missing_quorum(voters, if voters.contains(member) { confirmed.with(member) } else { confirmed });
+        obstacle.map_or(Ok(()), |obstacle| refuse_if(timed_out, obstacle))?;
+        wait_if(obstacle.is_some() || (awaits_member && !confirmed.contains(member)), Waits::RollCall)?;
+        self.membership.probes.remove(&Purpose::Vote(member));
+        Ok(())
+    }
+
+    fn require_quorum_without(&mut self, member: ReplicaId) -> Plan<()> {
+        let voters = self.state.voters();
+        refuse_if(!voters.is_quorum(self.responsive().without(member)), Obstacle::Needed(member))?;
+        let (confirmed, timed_out) = self.poll_probe(Purpose::Move(member));
+        if !voters.is_quorum(confirmed.without(member)) {
+            return refuse_if(timed_out, Obstacle::Needed(member)).and(wait_if(true, Waits::RollCall));
+        }
+        // The probe stays valid while the operator stops the member.
+        let deadline = self.ctx.now + self.ctx.config.step_down_ns;
+        self.membership.probes.entry(Purpose::Move(member)).and_modify(|probe| probe.1 = deadline);
+        Ok(())
+    }
+
+    /// Starts a probe unless it is open. Returns who has acknowledged it, and whether it has timed out and is closed.
+    fn poll_probe(&mut self, purpose: Purpose) -> (ReplicaSet, bool) {
+        let (now, timeout, probes) =
+            (self.ctx.now, self.ctx.config.step_down_ns, &mut self.membership.probes);
+        // Nobody polled these when they timed out, so they belong to abandoned requests.
+        probes.retain(|_, (_, deadline)| now < *deadline + timeout);
+        let (op, deadline) = *probes.entry(purpose).or_insert((self.state.last_op().next(), now + timeout));
+        if op > self.state.last_op() {
+            self.pipeline.ensure_next_op(self.ctx, self.state);
+        }
+        if now >= deadline {
+            probes.remove(&purpose);
+        }
+        let has_acked = |member: &ReplicaId| {
+            self.peers.confirmed(self.state, *member) >= op || self.ctx.planted(Plant::V1)
+        };
+        (self.responsive().iter().filter(has_acked).collect(), now >= deadline)
+    }
+
+    /// The view must allow changes, and must have committed an op of its own (M2).
+    fn require_settled_view(&mut self) -> Plan<()> {
+        wait_if(self.is_transferring, Waits::View)?;
+        if !self.state.is_reconfigurable() {
+            return Err(Blocked::Transfer(Waits::View));
+        }
+        if self.state.last_op() == self.inherited && !self.pipeline.has_queued() {
+            self.pipeline.push_barrier(self.ctx);
+        }
+        wait_if(self.state.commit() <= self.inherited, Waits::View)
+    }
+
+    /// The fragments of a command must stay adjacent in the log.
+    fn require_command_boundary(&self) -> Plan<()> {
+        wait_if(self.pipeline.batcher.next_holds_part(), Waits::Other)
+    }
+
+    /// The committed ops that a member lacks, apart from those that may be in transit.
+    fn lag(&self, member: ReplicaId) -> u64 {
+        let (acked, commit) = (self.peers.acked(member), self.state.commit());
+        let in_transit = if acked > self.inherited { self.ctx.config.window_ops / 2 } else { 0 };
+        if member == self.ctx.config.me || commit <= self.inherited {
+            0
+        } else {
+            commit.0.saturating_sub(acked.0 + in_transit)
+        }
+    }
+}

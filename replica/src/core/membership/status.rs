@@ -1,0 +1,103 @@
+//! The status of a membership change.
+
+use electrode::types::ReplicaId;
+use thiserror::Error;
+
+/// The status of a membership change.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum VoteChange {
+    /// The change is committed.
+    Done,
+    /// A dry run found no obstacle.
+    Possible,
+    /// The change is in progress, so the caller repeats the request.
+    UnderWay(Waits),
+    /// This replica is not the leader.
+    NotLeader,
+    /// The leader refuses the change.
+    Refused(Obstacle),
+}
+
+/// What a change waits for.
+#[derive(Copy, Clone, Debug, PartialEq, Eq, Error)]
+pub enum Waits {
+    /// A quorum.
+    #[error("waiting for the change to commit")]
+    Commit,
+    /// An earlier change.
+    #[error("another membership change is in progress")]
+    Other,
+    /// The view in which it can be done, and its first op.
+    #[error("waiting for a view that supports membership changes")]
+    View,
+    /// A response from the member.
+    #[error("replica {0} does not answer yet: start it if it is not running")]
+    Answer(ReplicaId),
+    /// The member's report that it supports the change.
+    #[error("replica {0} has not reported support for this change: upgrade it if it runs an older version")]
+    Release(ReplicaId),
+    /// The member to stop before it moves.
+    #[error("replica {0} still responds at its old address: stop it there")]
+    Stop(ReplicaId),
+    /// The followers' first acks to a new leader.
+    #[error("the new leader is checking which members are reachable")]
+    Others,
+    /// The acks for a probe.
+    #[error("waiting for the members to acknowledge a new op")]
+    RollCall,
+    /// A leadership transfer, because the leader is being demoted.
+    #[error("replica {0} is the leader, and is transferring leadership first")]
+    Successor(ReplicaId),
+    /// The learner to catch up.
+    #[error("replica {member} is {ops} ops behind, and becomes a voter once it has caught up")]
+    Log {
+        /// The member.
+        member: ReplicaId,
+        /// What it lacks.
+        ops: u64,
+    },
+}
+
+/// Why voters are not changed.
+#[derive(Copy, Clone, Debug, PartialEq, Eq, Error)]
+pub enum Obstacle {
+    /// Nobody has this index.
+    #[error("there is no replica {0}: add it with `member add {0} ADDRESS`")]
+    Unknown(ReplicaId),
+    /// Another member has an older cluster.toml.
+    #[error("replica {to} does not know replica {member}: announce it with `member add {member} ADDRESS`")]
+    Stranger {
+        /// Who is to vote.
+        member: ReplicaId,
+        /// Who does not know it.
+        to: ReplicaId,
+    },
+    /// Too few voters are healthy.
+    #[error(
+        "only {there} of {size} voters in the old or new configuration can be reached, and {quorum} are \
+         needed: bring one back first. A replica that is recovering, lagging or unable to write its log \
+         does not count"
+    )]
+    Quorum {
+        /// The voters that are responsive and up to date.
+        there: usize,
+        /// All that would vote.
+        size: usize,
+        /// The size of a quorum.
+        quorum: usize,
+    },
+    /// A newcomer has the next index.
+    #[error("there is no replica {member}; the next free ID is {next}")]
+    NotNext {
+        /// What was asked for.
+        member: ReplicaId,
+        /// What is free.
+        next: usize,
+    },
+    /// The quorum needs the member that has to stop.
+    #[error("stopping replica {0} would leave no quorum: add a voter, or bring one back first")]
+    Needed(ReplicaId),
+    /// Somebody has to vote.
+    #[error("replica {0} is the only voter")]
+    Last(ReplicaId),
+}

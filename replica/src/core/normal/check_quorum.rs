@@ -1,0 +1,86 @@
+//! Check-quorum. A leader whose heartbeats arrive but which hears nothing is never suspected, so it has to step down by itself.
+//!
+//! Acknowledgements show that a quorum is reachable. An idle leader pings instead.
+
+use crate::core::context::NEVER;
+
+/// The methods take the time at which a quorum was last heard.
+#[derive(Debug)]
+pub struct CheckQuorum {
+    ping_at: u64,
+    /// The first unanswered ping. The timeout counts from here, so that a leader that was paused pings before it gives up.
+    pinging_since: u64,
+}
+
+impl CheckQuorum {
+    pub fn new(start: u64, timeout: u64) -> Self {
+        Self { ping_at: start + timeout / 2, pinging_since: NEVER }
+    }
+
+    pub fn deadline(&self) -> u64 {
+        self.ping_at
+    }
+
+    /// A ping that was just sent says nothing yet.
+    pub fn has_quorum(&self, now: u64, timeout: u64, heard_at: u64) -> bool {
+        now < self.pinging_since.saturating_add(timeout / 8) || heard_at >= self.pinging_since
+    }
+
+    /// Returns whether to ping, and whether the quorum is lost.
+    pub fn tick(&mut self, now: u64, timeout: u64, heard_at: impl FnOnce() -> u64) -> (bool, bool) {
+        if now < self.ping_at {
+            return (false, false);
+        }
+        let quiet_until = heard_at().saturating_add(timeout / 2);
+        if now < quiet_until {
+            (self.ping_at, self.pinging_since) = (quiet_until, NEVER);
+            return (false, false);
+        }
+        (self.ping_at, self.pinging_since) = (now + (timeout / 8).max(1), self.pinging_since.min(now));
+        (true, now >= self.pinging_since + timeout / 2)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use electrode::types::ReplicaId;
+
+    use super::*;
+    use crate::core::{Context, Electorate, Peers, ReplicaConfig};
+
+    const TIMEOUT: u64 = 800;
+
+    /// When replica 0 last heard a quorum, given when it heard each of the others.
+    fn heard(others: &[u64]) -> u64 {
+        let members = others.len() + 1;
+        let mut peers = Peers::new(&Context::new(0, ReplicaConfig::new(ReplicaId(0), members, 1, 0)));
+        peers.activities().skip(1).zip(others).for_each(|(activity, at)| activity.heard_at = *at);
+        peers.quorum_heard_at(Electorate::founders(members))
+    }
+
+    #[test]
+    fn the_leader_pings_before_it_gives_up() {
+        let mut check = CheckQuorum::new(0, TIMEOUT);
+        assert_eq!(check.tick(399, TIMEOUT, || 0), (false, false));
+        assert_eq!(check.tick(400, TIMEOUT, || 0), (true, false));
+        assert!(check.has_quorum(499, TIMEOUT, 0), "there was no time for a response");
+        assert!(!check.has_quorum(500, TIMEOUT, 0));
+        assert!(check.has_quorum(500, TIMEOUT, heard(&[500, 0, 0, 500])));
+        assert_eq!(check.tick(499, TIMEOUT, || 0), (false, false));
+        assert_eq!(check.tick(500, TIMEOUT, || heard(&[450, 0, 0, 0])), (true, false));
+        assert_eq!(check.tick(600, TIMEOUT, || heard(&[450, 0, 0, 550])), (false, false));
+        assert_eq!(check.deadline(), 450 + 400);
+        for now in [850, 950, 1050, 1150] {
+            assert_eq!(check.tick(now, TIMEOUT, || 450), (true, false));
+        }
+        assert_eq!(check.tick(1250, TIMEOUT, || 450), (true, true));
+        assert_eq!(CheckQuorum::new(0, TIMEOUT).tick(10_000, TIMEOUT, || 0), (true, false), "after a pause");
+    }
+
+    #[test]
+    fn a_single_voter_is_a_quorum() {
+        let mut check = CheckQuorum::new(0, 1);
+        assert_eq!(check.tick(1_000_000, 1, || heard(&[])), (false, false));
+        assert_eq!(check.deadline(), NEVER);
+    }
+}

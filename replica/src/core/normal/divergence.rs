@@ -1,0 +1,138 @@
+//! The divergence check finds the first op after which a follower's state differs from its leader's.
+//!
+//! The leader periodically broadcasts a [fingerprint](Service::fingerprint). A follower that has another one bisects the ops since
+//! they last agreed. Nobody can tell which replica is right, and stopping the followers could lose the group, so it only warns.
+
+use electrode::types::OpNumber;
+
+use crate::core::context::Context;
+use crate::core::service::Service;
+use crate::machine::StateMachine;
+use crate::wire::peer::PeerMessage;
+
+/// Heartbeats between two fingerprints.
+const HEARTBEATS: u64 = 4;
+
+/// The fingerprint of `op`, or the oldest one if that is later.
+pub fn fingerprint(service: &Service<impl StateMachine>, op: OpNumber) -> Option<PeerMessage> {
+    let oldest = service.oldest_fingerprint();
+    Some(PeerMessage::Fingerprint {
+        op: op.max(oldest),
+        fingerprint: service.fingerprint(op.max(oldest))?,
+        oldest,
+    })
+}
+
+#[derive(Debug, Default)]
+pub struct Announcer {
+    sent: OpNumber,
+    /// The leader applied this op one period ago, so the followers have it by now.
+    next: OpNumber,
+    at: u64,
+}
+
+impl Announcer {
+    pub fn tick(&mut self, ctx: &mut Context, service: &Service<impl StateMachine>, applied: OpNumber) {
+        if ctx.now >= self.at {
+            if self.next > self.sent
+                && let Some(message) = fingerprint(service, self.next)
+            {
+                ctx.broadcast(&message);
+            }
+            *self =
+                Self { sent: self.next, next: applied, at: ctx.now + HEARTBEATS * ctx.config.heartbeat_ns };
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub struct Bisection {
+    agreed: OpNumber,
+    differ: Option<OpNumber>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub enum Step {
+    Nothing,
+    Ask(OpNumber),
+    Found { agreed: OpNumber, differ: OpNumber },
+}
+
+impl Bisection {
+    /// Records whether the fingerprints of `op` are `equal`, if this replica has one. Both replicas have those from `oldest` on.
+    pub fn record(&mut self, op: OpNumber, equal: Option<bool>, oldest: OpNumber) -> Step {
+        let between = op > self.agreed && self.differ.is_none_or(|differ| op < differ);
+        match equal {
+            Some(true) if between => self.agreed = op,
+            Some(false) if between => self.differ = Some(op),
+            _ => {}
+        }
+        // The leader's next broadcast repeats the query, in case its response was lost.
+        let Some(differ) = self.differ.filter(|differ| between && equal.is_some() || op > *differ) else {
+            return Step::Nothing;
+        };
+        let first = self.agreed.next().max(oldest);
+        if first < differ {
+            Step::Ask(OpNumber(first.0.midpoint(differ.0)))
+        } else {
+            Step::Found { agreed: self.agreed, differ }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn op(op: u64) -> OpNumber {
+        OpNumber(op)
+    }
+
+    /// Asks until it is found: from `odd` on they differ, and ops before `oldest` are forgotten.
+    fn found(bisection: &mut Bisection, last: u64, odd: u64, oldest: u64) -> (u64, u64, u32) {
+        let (mut asked, mut questions) = (last, 0);
+        loop {
+            match bisection.record(op(asked), Some(asked < odd), op(oldest)) {
+                Step::Ask(next) => {
+                    assert!(next >= op(oldest) && next < op(last));
+                    (asked, questions) = (next.0, questions + 1);
+                }
+                Step::Found { agreed, differ } => return (agreed.0, differ.0, questions),
+                Step::Nothing => panic!("{bisection:?} leads nowhere"),
+            }
+        }
+    }
+
+    #[test]
+    fn the_first_op_is_found_or_those_among_which_it_is() {
+        for last in 1..40 {
+            for odd in 1..=last {
+                for oldest in 0..=last {
+                    let (agreed, differ, questions) = found(&mut Bisection::default(), last, odd, oldest);
+                    let expected = if odd > oldest { (odd - 1, odd) } else { (0, oldest.max(1)) };
+                    assert_eq!((agreed, differ), expected, "{odd} of {oldest}..={last}");
+                    assert!(questions <= 6);
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn the_search_begins_where_they_last_agreed() {
+        let mut bisection = Bisection::default();
+        assert_eq!(bisection.record(op(1000), Some(true), op(0)), Step::Nothing);
+        let (agreed, differ, questions) = found(&mut bisection, 1008, 1003, 0);
+        assert_eq!((agreed, differ), (1002, 1003));
+        assert!(questions <= 3);
+    }
+
+    #[test]
+    fn a_lost_answer_is_asked_for_again_at_the_leaders_next_word() {
+        let mut bisection = Bisection::default();
+        let question = bisection.record(op(100), Some(false), op(0));
+        assert!(matches!(question, Step::Ask(_)));
+        assert_eq!(bisection.record(op(100), Some(false), op(0)), Step::Nothing, "said before");
+        assert_eq!(bisection.record(op(200), Some(false), op(0)), question);
+        assert_eq!(bisection.record(op(300), None, op(0)), question, "which this one has not applied");
+    }
+}

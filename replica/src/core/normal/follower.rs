@@ -1,0 +1,219 @@
+//! The follower applies what its leader ordered, and requests what is missing.
+//!
+//! The fast path has already logged and acknowledged each batch. Reordering makes gaps common, so the first sign of one triggers a
+//! request without any timeout, and each complete response triggers the next.
+
+use electrode::types::{OpNumber, ReplicaId, View};
+
+use super::divergence::{Bisection, Step};
+use crate::core::log::LogEntry;
+use crate::core::plant::Plant;
+use crate::core::transfer::{Chunk, ChunkResult, Download};
+use crate::core::{Context, Intent, NEVER, News, Replica, Role, State, Warning};
+use crate::machine::StateMachine;
+use crate::wire::peer::PeerMessage;
+
+#[derive(Debug, Default)]
+pub struct Follower {
+    /// The highest commit number heard, which may be beyond the log.
+    leader_commit: OpNumber,
+    /// The highest op known to exist.
+    exists: OpNumber,
+    /// The last op of the open request, or 0.
+    requested: OpNumber,
+    retry_at: u64,
+    retry_ns: u64,
+    /// A snapshot, because the leader's log starts too late.
+    download: Option<Download>,
+    /// Every member holds this op.
+    stable: OpNumber,
+    bisection: Bisection,
+}
+
+impl Follower {
+    pub fn new(ctx: &Context) -> Self {
+        Self { retry_at: NEVER, retry_ns: ctx.config.repair_retry_ns, ..Self::default() }
+    }
+
+    pub fn deadline(&self) -> u64 {
+        self.retry_at
+    }
+
+    pub fn download(&self) -> Option<&Download> {
+        self.download.as_ref()
+    }
+
+    pub fn tick(&mut self, ctx: &mut Context, state: &State) {
+        if ctx.now >= self.retry_at {
+            self.retry_ns = (self.retry_ns * 2).min(ctx.config.resend_max_ns);
+            self.request_missing(ctx, state);
+        }
+    }
+
+    fn reset_backoff(&mut self, ctx: &Context) {
+        (self.retry_ns, self.retry_at) = (ctx.config.repair_retry_ns, ctx.now + ctx.config.repair_retry_ns);
+    }
+
+    /// Requests the first portion of what is missing, if anything is.
+    fn request_missing(&mut self, ctx: &mut Context, state: &State) {
+        let have = state.last_op();
+        self.retry_at = ctx.now + self.retry_ns;
+        if self.exists <= have {
+            (self.retry_at, self.retry_ns, self.requested) = (NEVER, ctx.config.repair_retry_ns, OpNumber(0));
+        } else if let Some(download) = &mut self.download {
+            download.request(ctx, state.leader());
+        } else {
+            self.requested = self.exists.min(OpNumber(have.0 + ctx.config.repair_ops));
+            ctx.counters.repairs_asked += 1;
+            ctx.send(
+                state.leader(),
+                PeerMessage::NeedPrepares { view: state.view(), have, upto: self.requested },
+            );
+        }
+    }
+
+    /// The leader's log starts at `oldest`. If this answers an outdated request, the snapshot is discarded later.
+    pub fn on_compacted(&mut self, ctx: &mut Context, state: &State, oldest: OpNumber) {
+        if oldest <= state.last_op().next() {
+            ctx.ignore();
+        } else if self.download.is_none() {
+            ctx.report(News::CatchesUp { have: state.last_op() });
+            (self.download, self.exists) =
+                (Some(Download::new(ctx.now)), self.exists.max(OpNumber(oldest.0 - 1)));
+            self.reset_backoff(ctx);
+            self.request_missing(ctx, state);
+        }
+    }
+}
+
+impl<M: StateMachine> Replica<M> {
+    /// The fast path has logged the leader's next batch.
+    pub fn on_logged(
+        &mut self,
+        now: u64,
+        view: View,
+        first: OpNumber,
+        last: OpNumber,
+        commit: OpNumber,
+        payload: &[u8],
+    ) {
+        self.ctx.advance(now);
+        // What the gate acknowledged before a freeze belongs to the log (U2).
+        if view != self.state.view() || !matches!(self.state.role(), Role::Follower | Role::Freezing) {
+            return self.ctx.ignore();
+        }
+        self.handshake.observe(None, true);
+        let entry = LogEntry { view, first, last, payload: self.ctx.payloads.copy(payload) };
+        if let Err(error) = self.state.append(entry.clone()) {
+            return self.state.stop(&mut self.ctx, error.into());
+        }
+        self.ctx.counters.batches_logged += 1;
+        self.store(entry);
+        let follower = &mut self.follower;
+        if follower.retry_at != NEVER {
+            if last >= follower.exists || (follower.requested > OpNumber(0) && last >= follower.requested) {
+                follower.request_missing(&mut self.ctx, &self.state);
+            } else {
+                follower.reset_backoff(&self.ctx);
+            }
+        }
+        if self.state.is_follower() {
+            self.on_commit(view, commit);
+        }
+    }
+
+    /// The leader of `view` has committed the ops up to `commit`.
+    pub fn on_commit(&mut self, view: View, commit: OpNumber) {
+        let Self { ctx, state, follower, .. } = self;
+        if view != state.view() || !state.is_follower() {
+            return ctx.ignore();
+        }
+        (follower.leader_commit, follower.exists) =
+            (follower.leader_commit.max(commit), follower.exists.max(commit));
+        if follower.exists > state.last_op() && follower.retry_at == NEVER {
+            // The Prepare may only have been overtaken, or may wait in the kernel log.
+            follower.retry_at = ctx.now + follower.retry_ns;
+        }
+        if state.commit_to(follower.leader_commit) {
+            self.election.reset_backoff();
+            self.apply_committed();
+            self.compact_log(self.follower.stable);
+        }
+    }
+
+    /// Ops `have + 1 ..= seen` are missing, and a later one has arrived.
+    pub fn on_gap(&mut self, now: u64, have: OpNumber, seen: OpNumber) {
+        self.ctx.advance(now);
+        if !self.state.is_follower() {
+            return self.ctx.ignore();
+        }
+        self.follower.exists = self.follower.exists.max(seen);
+        // An open request covers the start of the gap, and its response triggers the next one.
+        if self.follower.requested <= have.max(self.state.last_op()) {
+            self.follower.request_missing(&mut self.ctx, &self.state);
+        }
+    }
+
+    /// How many requested ops this follower still waits for.
+    pub(crate) fn ops_asked_for(&self) -> Option<u64> {
+        self.follower.requested.0.checked_sub(self.state.last_op().0).filter(|ops| *ops > 0)
+    }
+
+    pub(in crate::core) fn on_stable(&mut self, op: OpNumber) {
+        self.handshake.on_stable(op);
+        self.follower.stable = self.follower.stable.max(op);
+        self.state.compact(self.follower.stable, 0);
+    }
+
+    pub(in crate::core) fn on_catch_up_chunk(&mut self, chunk: &Chunk) {
+        let Self { ctx, state, follower, .. } = self;
+        match follower.download.as_mut().and_then(|download| download.on_chunk(ctx, chunk)) {
+            None => {}
+            Some(ChunkResult::Partial { needs_request }) => {
+                follower.reset_backoff(ctx);
+                if needs_request {
+                    follower.request_missing(ctx, state);
+                }
+            }
+            Some(ChunkResult::Complete(snapshot)) if chunk.op > state.last_op() || ctx.planted(Plant::P5) => {
+                follower.download = None;
+                self.freeze_for(Intent::CatchUp { op: chunk.op, snapshot });
+            }
+            Some(ChunkResult::Complete(_)) => {
+                follower.download = None;
+                follower.request_missing(ctx, state);
+            }
+        }
+    }
+
+    /// The leader's periodic fingerprint also prompts the follower's info.
+    pub(in crate::core) fn on_fingerprint(
+        &mut self,
+        leader: ReplicaId,
+        op: OpNumber,
+        theirs: u64,
+        oldest: OpNumber,
+    ) {
+        self.peers.send_info(&mut self.ctx, &self.state, leader);
+        self.request_cluster_id();
+        if self.diverged.is_some() {
+            return self.ctx.ignore();
+        }
+        let equal = self.service.fingerprint(op).map(|ours| ours == theirs);
+        match self.follower.bisection.record(op, equal, oldest.max(self.service.oldest_fingerprint())) {
+            Step::Nothing => {}
+            Step::Ask(op) => self.ctx.send(leader, PeerMessage::AskFingerprint { op }),
+            Step::Found { agreed, differ } => {
+                self.diverged = Some(differ);
+                self.ctx.warn(Warning::Diverged { me: self.ctx.config.me, leader, agreed, differ });
+            }
+        }
+    }
+
+    /// A follower that started from a snapshot has not seen the op that determines the cluster ID.
+    pub(in crate::core) fn request_cluster_id(&mut self) {
+        if self.state.past().founding() == 0 {
+            self.ctx.send(self.state.leader(), PeerMessage::Founding { number: 0, answers: 0, asks: true });
+        }
+    }
+}

@@ -1,0 +1,300 @@
+//! The leader turns queued ops into Prepares and quorums into commits.
+
+use bytes::Bytes;
+use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
+
+use super::check_quorum::CheckQuorum;
+use super::divergence::{Announcer, fingerprint};
+use crate::core::log::LogEntry;
+use crate::core::peers::resend;
+use crate::core::plant::Plant;
+use crate::core::{Action, Context, Departure, NEVER, Replica, State};
+use crate::machine::StateMachine;
+use crate::wire::peer::{PeerMessage, ViewStart};
+
+/// How many times longer a leader waits for acks that wait for disks.
+const SYNC_TIMEOUT_FACTOR: u64 = 10;
+/// Once Prepares have made this many commit notices in a row unnecessary, the next one waits this many times longer. Its timer would
+/// wake a thread for nothing, and followers under such load poll only every few milliseconds.
+const BUSY_NOTICES: u32 = 64;
+const BUSY_DELAY_FACTOR: u64 = 4;
+/// No-ops in flight at a time to free expired state. A client's write waits behind at most this many.
+const RECLAIM_OPS: u64 = 64;
+
+#[derive(Debug)]
+pub struct Leader {
+    start: ViewStart,
+    /// The last op when the gate opened.
+    inherited: OpNumber,
+    /// The last op that has a quorum. It commits once the leader has stored it too (L4).
+    quorum: OpNumber,
+    /// When a voter was last seen catching up. A quorum may depend on it, however long it takes.
+    catching_up_at: u64,
+    check_quorum: CheckQuorum,
+    /// When to announce a commit that no Prepare has carried.
+    notice_at: u64,
+    notices_saved: u32,
+    heartbeat_at: u64,
+    /// The last op that was announced as held by all members.
+    stable: OpNumber,
+    compact_at: u64,
+    /// When to check for expired state. The heartbeat provides the wake-up.
+    reclaim_at: u64,
+    fingerprints: Announcer,
+}
+
+impl Leader {
+    pub fn new(ctx: &Context, state: &State) -> Self {
+        let last_op = state.last_op();
+        Self {
+            start: ViewStart { origin: state.view(), length: last_op, last_op, commit: OpNumber(0) },
+            inherited: last_op,
+            quorum: OpNumber(0),
+            catching_up_at: 0,
+            check_quorum: CheckQuorum::new(ctx.now, ctx.config.step_down_ns),
+            notice_at: NEVER,
+            notices_saved: 0,
+            heartbeat_at: ctx.now + ctx.config.heartbeat_ns,
+            stable: OpNumber(0),
+            compact_at: NEVER,
+            reclaim_at: ctx.now,
+            fingerprints: Announcer::default(),
+        }
+    }
+
+    pub fn deadline(&self) -> u64 {
+        self.notice_at.min(self.heartbeat_at).min(self.check_quorum.deadline()).min(self.compact_at)
+    }
+
+    /// How the view started, and how far it has come.
+    pub fn view_start(&self, state: &State) -> ViewStart {
+        ViewStart { last_op: state.last_op(), commit: state.commit(), ..self.start }
+    }
+
+    pub fn has_quorum(&self, ctx: &Context, heard_at: u64) -> bool {
+        self.check_quorum.has_quorum(ctx.now, ctx.config.step_down_ns, heard_at)
+    }
+
+    pub fn heartbeat_now(&mut self, now: u64) {
+        self.notice_at = self.notice_at.min(now);
+    }
+
+    /// Every broadcast carries the commit number and serves as a heartbeat.
+    fn on_broadcast(&mut self, ctx: &Context) {
+        (self.notice_at, self.heartbeat_at) = (NEVER, ctx.now + ctx.config.heartbeat_ns);
+    }
+}
+
+impl<M: StateMachine> Replica<M> {
+    /// Announces the view after an election. The followers may need `sync_ns` to store its log.
+    pub(in crate::core) fn start_view(&mut self, start: ViewStart, sync_ns: u64) {
+        self.state.commit_to(start.commit);
+        self.apply_committed();
+        let Self { ctx, state, leader, .. } = self;
+        if state.is_leader() {
+            (leader.start, leader.catching_up_at) = (start, ctx.now + sync_ns);
+            leader.check_quorum = CheckQuorum::new(ctx.now + sync_ns, ctx.config.step_down_ns);
+            ctx.broadcast(&PeerMessage::StartView { view: state.view(), start: leader.view_start(state) });
+            // The inherited ops commit with this one, by acks of the new view (L10).
+            self.pipeline.push_barrier(ctx);
+        }
+    }
+
+    pub(in crate::core) fn cluster_time_ms(&mut self) -> u64 {
+        self.time.now_ms(&self.ctx, &self.state, &mut self.peers, self.service.clock_ms())
+    }
+
+    /// Sends the queued ops, as far as the pipeline has room.
+    pub(in crate::core) fn prepare_queued(&mut self, time_ms: u64) {
+        if self.reads.needs_op(self.ctx.now, &self.state)
+            && !self.pipeline.is_full(&self.ctx)
+            && !self.pipeline.has_queued()
+        {
+            self.pipeline.push_barrier(&mut self.ctx);
+        }
+        if self.pipeline.is_idle() && self.leadership_transfer.is_none() {
+            self.reclaim_expired(time_ms);
+        }
+        while let Some(batch) = self.pipeline.take(&self.ctx, time_ms) {
+            self.prepare(batch.ops, batch.since, batch.payload);
+        }
+    }
+
+    /// Only ops advance the state machine's clock and free memory, so an idle leader orders no-ops while anything has expired (L17).
+    /// It checks new deadlines once per heartbeat, and works off a backlog without pause.
+    fn reclaim_expired(&mut self, time_ms: u64) {
+        let is_due = self.ctx.now >= self.leader.reclaim_at;
+        if is_due {
+            self.leader.reclaim_at = self.ctx.now + self.ctx.config.heartbeat_ns;
+        }
+        let ops = self.reclaim_ops(if is_due { time_ms } else { self.service.clock_ms() });
+        for _ in 0..ops.min(RECLAIM_OPS).min(self.ctx.config.window_ops.div_ceil(2)) {
+            self.pipeline.push_barrier(&mut self.ctx);
+        }
+    }
+
+    /// Skips the wait for the next check. Returns whether anything has expired.
+    pub(super) fn reclaim_now(&mut self) -> bool {
+        self.leader.reclaim_at = self.ctx.now;
+        let time_ms = self.cluster_time_ms();
+        self.reclaim_ops(time_ms) > 0
+    }
+
+    fn reclaim_ops(&self, time_ms: u64) -> u64 {
+        if self.ctx.planted(Plant::T2) { 0 } else { self.service.machine().reclaim_ops(time_ms) }
+    }
+
+    /// Numbers, logs and broadcasts a batch.
+    pub(in crate::core) fn prepare(&mut self, ops: u64, queued_at: u64, payload: Bytes) {
+        let Self { ctx, state, leader, .. } = self;
+        assert!(state.is_leader(), "only the leader orders ops");
+        let (first, last) = (state.last_op().next(), OpNumber(state.last_op().0 + ops));
+        let entry = LogEntry { view: state.view(), first, last, payload: payload.clone() };
+        state.append(entry.clone()).expect("the batch is numbered to continue the log");
+        self.pipeline.on_sent(ctx.now, last);
+        self.reads.lease.on_sent(ctx.now, last);
+        self.peers.start_resend_timers(ctx.now);
+        self.stages.queued.note(ctx.now.saturating_sub(queued_at));
+        leader.notices_saved = leader.notices_saved.saturating_add((leader.notice_at != NEVER).into());
+        leader.on_broadcast(ctx);
+        leader.compact_at = leader.compact_at.min(ctx.now + ctx.config.heartbeat_ns);
+        ctx.counters.prepares += 1;
+        ctx.push(Action::Prepare { first, last, commit: state.commit(), payload });
+        self.store(entry);
+    }
+
+    /// The endpoint has counted a quorum for every op up to `op`, including this replica (L4).
+    pub fn on_quorum(&mut self, now: u64, op: OpNumber) {
+        self.ctx.advance(now);
+        if !self.state.is_leader() {
+            return self.ctx.ignore();
+        }
+        debug_assert!(op <= self.state.last_op(), "a quorum for an op that was never prepared");
+        self.leader.quorum = self.leader.quorum.max(op.min(self.state.last_op()));
+        self.commit_as_leader();
+    }
+
+    pub(super) fn commit_as_leader(&mut self) {
+        let Self { ctx, state, leader, .. } = self;
+        if !state.commit_to(leader.quorum.min(state.stored_op())) {
+            return;
+        }
+        self.election.reset_backoff();
+        self.pipeline.on_commit(ctx.now, state.commit(), &mut self.stages);
+        if leader.notice_at == NEVER {
+            let factor = if leader.notices_saved >= BUSY_NOTICES { BUSY_DELAY_FACTOR } else { 1 };
+            leader.notice_at = ctx.now + factor * ctx.config.commit_notice_delay_ns;
+        }
+        self.apply_committed();
+        self.answer_reads(self.state.applied(), None);
+    }
+
+    /// Passes on the endpoint's highest acknowledgement from a member. Call it before a tick.
+    pub fn on_acked(&mut self, peer: ReplicaId, op: OpNumber) {
+        if self.state.is_leader() {
+            self.peers.on_acked(self.ctx.now, peer, op.min(self.state.last_op()));
+        }
+    }
+
+    /// The kernel made no copies for `targets` of the broadcast that ended in `op` (L7).
+    pub fn on_missed(&mut self, op: OpNumber, targets: ReplicaSet) {
+        if let Some(entry) = self.state.log().get(op).filter(|_| self.state.is_leader()) {
+            self.ctx.counters.repairs += 1;
+            resend(&mut self.ctx, &self.state, entry, targets);
+        }
+    }
+
+    pub(in crate::core) fn on_need_prepares(
+        &mut self,
+        from: ReplicaId,
+        view: View,
+        have: OpNumber,
+        upto: OpNumber,
+    ) {
+        if !self.state.is_leader() || view != self.state.view() {
+            return self.ctx.ignore();
+        }
+        self.on_catching_up(from);
+        if self.donor.has_log_after(&mut self.ctx, &self.state, &self.peers, from, have) {
+            self.peers[from].activity.progress.request_repair(&mut self.ctx, &self.state, from, have, upto);
+        }
+    }
+
+    /// A member requests what it lacks. The request may be a replay, so only the time at which it was really heard counts.
+    pub(in crate::core) fn on_catching_up(&mut self, member: ReplicaId) {
+        if self.state.may_be_voter(member) {
+            self.leader.catching_up_at = self.leader.catching_up_at.max(self.peers[member].activity.heard_at);
+        }
+    }
+
+    pub(in crate::core) fn on_ask_fingerprint(&mut self, from: ReplicaId, op: OpNumber) {
+        match fingerprint(&self.service, op) {
+            Some(message) if self.state.is_leader() => self.ctx.send(from, message),
+            _ => self.ctx.ignore(),
+        }
+    }
+
+    pub(in crate::core) fn leader_tick(&mut self) {
+        let (now, timeout, voters) = (self.ctx.now, self.ctx.config.step_down_ns, self.state.voters());
+        if now >= self.reads.deadline() {
+            self.answer_reads(self.state.applied(), None);
+        }
+        let Self { ctx, state, peers, leader, .. } = self;
+        self.sessions.expire(now);
+        peers.resend_due(ctx, state, leader.inherited);
+        if now >= leader.notice_at.min(leader.heartbeat_at) {
+            leader.on_broadcast(ctx);
+            leader.notices_saved = 0;
+            ctx.counters.commit_notices += 1;
+            ctx.push(Action::CommitNotice { commit: state.commit() });
+        }
+        leader.fingerprints.tick(ctx, &self.service, state.applied());
+        // Requests missing clocks before a write has to wait for them.
+        self.time.confirm(ctx, state, peers, self.service.clock_ms());
+        let (pings, is_isolated) = leader.check_quorum.tick(now, timeout, || peers.quorum_heard_at(voters));
+        if now >= leader.compact_at {
+            self.compact_as_leader();
+        }
+        if pings {
+            self.peers.others().iter().for_each(|to| self.ctx.send_hello(to));
+        }
+        // Of two voters, neither could start the next view, and the other may need this one to recover.
+        if (is_isolated || self.is_stalled()) && voters.size() > 2 {
+            self.ctx.counters.steps_down += 1;
+            self.leave_for(self.state.next_view(), Departure::Alone);
+        }
+    }
+
+    fn is_stalled(&self) -> bool {
+        let Self { ctx, leader, .. } = self;
+        let has_waited =
+            |since: u64, factor: u64| ctx.now >= since.saturating_add(factor * ctx.config.step_down_ns);
+        if self.state.stored_op() < leader.quorum {
+            return has_waited(self.pipeline.stalled_since(), 1);
+        }
+        // Followers that hear this leader may have slow disks, which would be no faster for the next one.
+        let may_sync = ctx.config.durable && !ctx.planted(Plant::S2) && self.peers.suspecting(ctx).is_empty();
+        has_waited(
+            self.pipeline.stalled_since().max(leader.catching_up_at),
+            if may_sync { SYNC_TIMEOUT_FACTOR } else { 1 },
+        )
+    }
+
+    /// Drops the ops that every member holds, and lets the followers do the same.
+    fn compact_as_leader(&mut self) {
+        let stable = self
+            .peers
+            .others()
+            .iter()
+            .map(|member| self.peers.acked(member))
+            .fold(self.state.applied(), OpNumber::min);
+        if stable > self.leader.stable {
+            self.leader.stable = stable;
+            self.handshake.on_stable(stable);
+            self.ctx.broadcast(&PeerMessage::Stable { view: self.state.view(), op: stable });
+        }
+        self.compact_log(stable.min(self.donor.unneeded_upto()));
+        self.leader.compact_at =
+            if self.state.log().is_empty() { NEVER } else { self.ctx.now + self.ctx.config.heartbeat_ns };
+    }
+}

@@ -1,0 +1,194 @@
+//! One record per member, including this replica.
+
+mod handshake;
+mod info;
+mod liveness;
+mod progress;
+
+use std::ops::{Index, IndexMut};
+
+use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
+
+use super::context::{Context, NEVER};
+use super::state::State;
+use crate::wire::peer::{ViewStart, Vote};
+use crate::wire::voters::Electorate;
+pub use handshake::{Greeting, Handshake};
+pub use info::UNBOUNDED;
+pub use progress::{Progress, resend};
+
+#[derive(Clone, Debug)]
+pub struct Peer {
+    /// The incarnation that passed the handshake, or 0.
+    incarnation: u32,
+    identity: handshake::Identity,
+    liveness: liveness::Liveness,
+    host: info::Host,
+    members: (u32, u8),
+    lease_ns: (u32, u64),
+    gso: (u32, ()),
+    pub activity: Activity,
+}
+
+/// What a peer has done since this replica took its current role.
+#[derive(Clone, Debug)]
+pub struct Activity {
+    /// When it last reported the leader as silent.
+    pub suspected_at: u64,
+    /// When it last said that it waits for the current view to start.
+    pub waiting_at: u64,
+    pub vote: Option<(Vote, Electorate)>,
+    pub recovery_response: Option<(View, Option<ViewStart>)>,
+    /// At the leader: when it last sent something that was not a replay.
+    pub heard_at: u64,
+    pub progress: Progress,
+}
+
+impl Activity {
+    fn new(ctx: &Context, heard_at: u64) -> Self {
+        let progress = Progress::new(ctx.config.resend_ns);
+        Self {
+            suspected_at: NEVER,
+            waiting_at: NEVER,
+            vote: None,
+            recovery_response: None,
+            heard_at,
+            progress,
+        }
+    }
+}
+
+impl Peer {
+    fn new(ctx: &Context, index: usize) -> Self {
+        Self {
+            incarnation: if index == ctx.config.me.index() { ctx.config.incarnation } else { 0 },
+            identity: handshake::Identity::new(ctx.config.met.get(index).copied().unwrap_or(0)),
+            liveness: liveness::Liveness::new(ctx.now),
+            host: info::Host::default(),
+            members: (0, 0),
+            lease_ns: (0, 0),
+            gso: (0, ()),
+            activity: Activity::new(ctx, 0),
+        }
+    }
+
+    /// The only incarnation whose messages count.
+    pub fn incarnation(&self) -> Option<u32> {
+        (self.incarnation != 0).then_some(self.incarnation)
+    }
+
+    pub fn is_admitted(&self) -> bool {
+        self.incarnation != 0
+    }
+}
+
+#[derive(Debug)]
+pub struct Peers {
+    me: ReplicaId,
+    records: Vec<Peer>,
+    /// Stands in for a voter that the log names and the configuration does not list yet.
+    unlisted: Peer,
+    /// The payload of a frame that is not a jumbo frame.
+    plain_bytes: usize,
+    check_liveness_at: u64,
+}
+
+impl Peers {
+    pub fn new(ctx: &Context) -> Self {
+        Self {
+            me: ctx.config.me,
+            records: (0..ctx.config.everybody()).map(|index| Peer::new(ctx, index)).collect(),
+            unlisted: Peer::new(ctx, usize::MAX),
+            plain_bytes: ctx.config.payload_bytes_max,
+            check_liveness_at: ctx.now,
+        }
+    }
+
+    pub fn add(&mut self, ctx: &Context) {
+        self.records.push(Peer::new(ctx, self.records.len()));
+    }
+
+    pub fn contains(&self, member: ReplicaId) -> bool {
+        member.index() < self.records.len()
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (ReplicaId, &Peer)> {
+        (0..).map(ReplicaId).zip(&self.records)
+    }
+
+    pub fn activities(&mut self) -> impl Iterator<Item = &mut Activity> {
+        self.records.iter_mut().map(|peer| &mut peer.activity)
+    }
+
+    /// The members that satisfy `predicate`, including this replica.
+    pub fn matching(&self, predicate: impl Fn(&Peer) -> bool) -> ReplicaSet {
+        self.iter().filter_map(|(id, peer)| predicate(peer).then_some(id)).collect()
+    }
+
+    /// All members except this replica.
+    pub fn others(&self) -> ReplicaSet {
+        ReplicaSet::all(self.records.len()).without(self.me)
+    }
+
+    /// Call when the role has changed. A new leader gives every peer a full timeout to respond.
+    pub fn reset_activity(&mut self, ctx: &Context, state: &State) {
+        for (index, peer) in self.records.iter_mut().enumerate() {
+            peer.activity = Activity::new(ctx, ctx.now);
+            if state.is_leader() && peer.is_admitted() && index != self.me.index() {
+                peer.activity.progress.start(ctx, state.last_op());
+            }
+        }
+    }
+
+    /// The members that reported the leader as silent within the last leader timeout.
+    pub fn suspecting(&self, ctx: &Context) -> ReplicaSet {
+        self.matching(|peer| ctx.is_within(peer.activity.suspected_at, ctx.config.leader_timeout_ns))
+    }
+
+    /// At the leader: the members that it has heard recently, and itself.
+    pub fn responsive(&self, ctx: &Context) -> ReplicaSet {
+        let is_recent = |peer: &Peer| ctx.is_within(peer.activity.heard_at, ctx.config.step_down_ns);
+        self.matching(|peer| peer.is_admitted() && is_recent(peer)).with(self.me)
+    }
+
+    /// The last op that a member has acknowledged to this leader; 0 in other roles.
+    pub fn acked(&self, member: ReplicaId) -> OpNumber {
+        self[member].activity.progress.acked()
+    }
+
+    /// The last op that this leader knows to be stored by the current incarnation of `member`.
+    pub fn confirmed(&self, state: &State, member: ReplicaId) -> OpNumber {
+        if member == self.me && state.is_leader() {
+            state.stored_op()
+        } else {
+            self[member].activity.progress.confirmed()
+        }
+    }
+
+    /// When this leader last heard a quorum; never outdated if it is the only voter.
+    pub fn quorum_heard_at(&self, voters: Electorate) -> u64 {
+        self.quorum_value(voters, |peer| peer.activity.heard_at).unwrap_or(NEVER)
+    }
+
+    /// The highest value that enough voters reach to form a quorum with this one; `None` if it is the only voter.
+    pub fn quorum_value(&self, voters: Electorate, value: impl Fn(&Peer) -> u64) -> Option<u64> {
+        let mut values: Vec<u64> =
+            voters.voters().without(self.me).iter().map(|id| value(&self[id])).collect();
+        values.sort_unstable_by(|one, other| other.cmp(one));
+        values.get(voters.quorum().checked_sub(2)?).copied()
+    }
+}
+
+impl Index<ReplicaId> for Peers {
+    type Output = Peer;
+
+    fn index(&self, member: ReplicaId) -> &Peer {
+        self.records.get(member.index()).unwrap_or(&self.unlisted)
+    }
+}
+
+impl IndexMut<ReplicaId> for Peers {
+    fn index_mut(&mut self, member: ReplicaId) -> &mut Peer {
+        &mut self.records[member.index()]
+    }
+}

@@ -1,0 +1,55 @@
+//! Pre-vote: a view change starts only when a quorum reports the leader as silent.
+//!
+//! A follower that is partitioned or was paused therefore neither ends a working view nor runs ahead in view numbers.
+
+use super::context::Context;
+use super::peers::Peers;
+use super::state::{Role, State};
+use crate::wire::peer::PeerMessage;
+
+#[derive(Debug, Default)]
+pub struct PreVote {
+    heard_at: u64,
+    suspect_at: u64,
+}
+
+impl PreVote {
+    pub fn restart(&mut self, heard_at: u64, timeout_ns: u64) {
+        *self = Self { heard_at, suspect_at: heard_at + timeout_ns };
+    }
+
+    /// When the leader was last heard, or the replica started to wait for it.
+    pub fn heard_at(&self) -> u64 {
+        self.heard_at
+    }
+
+    pub fn deadline(&self) -> u64 {
+        self.suspect_at
+    }
+
+    pub fn is_leader_silent(&self, ctx: &Context, state: &State) -> bool {
+        match state.role() {
+            Role::Follower => ctx.now >= self.heard_at.saturating_add(ctx.config.leader_timeout_ns),
+            Role::Forming => ctx.now >= self.heard_at + ctx.config.formation_timeout_ns,
+            _ => false,
+        }
+    }
+
+    /// Call at the deadline. Reports the silence, if the replica `may_start` a view.
+    pub fn suspect(&mut self, ctx: &mut Context, state: &State, peers: &mut Peers, may_start: bool) {
+        self.suspect_at = ctx.now + ctx.config.suspect_ns();
+        if may_start && state.takes_part_in_elections() {
+            peers[ctx.config.me].activity.suspected_at = ctx.now;
+            ctx.broadcast(&PeerMessage::Suspect { view: state.view() });
+        }
+    }
+
+    /// Whether a quorum that includes this replica finds the leader silent.
+    pub fn has_passed(&self, ctx: &Context, state: &State, peers: &Peers) -> bool {
+        let voters = state.voters();
+        self.is_leader_silent(ctx, state)
+            && voters.has(ctx.config.me)
+            && !state.is_own_view()
+            && voters.is_quorum(peers.suspecting(ctx))
+    }
+}

@@ -1,0 +1,208 @@
+//! Read-only access for the driver, metrics and tests.
+
+use std::num::NonZeroU64;
+
+use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
+
+use super::batcher::Batching;
+use super::log::Log;
+use super::peers::UNBOUNDED;
+use super::service::Service;
+use super::stages::Stages;
+use super::status::{RoleName, Status, Transfer};
+use super::tally::Tally;
+use super::{Electorate, Replica, ReplicaConfig, Role};
+use crate::machine::StateMachine;
+use crate::wire::message::PEER_MESSAGE_ROOM;
+use crate::wire::place::Places;
+
+impl<M: StateMachine> Replica<M> {
+    /// The configuration.
+    pub fn config(&self) -> &ReplicaConfig {
+        &self.ctx.config
+    }
+
+    /// The current view.
+    pub fn view(&self) -> View {
+        self.state.view()
+    }
+
+    /// The leader of the current view.
+    pub fn leader(&self) -> ReplicaId {
+        self.state.leader()
+    }
+
+    /// Whether this replica leads with an open gate.
+    pub fn is_leading(&self) -> bool {
+        self.state.is_leader()
+    }
+
+    /// Whether this replica leads or follows.
+    pub fn is_led(&self) -> bool {
+        self.state.is_normal()
+    }
+
+    /// The replica's role.
+    pub fn role(&self) -> RoleName {
+        match self.state.role() {
+            Role::Forming => RoleName::Forming,
+            Role::Leader => RoleName::Leader,
+            Role::Follower => RoleName::Follower,
+            Role::Freezing | Role::ViewChange => RoleName::ViewChange,
+            Role::Recovering => RoleName::Recovering,
+            Role::Stopped => RoleName::Stopped,
+        }
+    }
+
+    /// Whether this replica is a leader that hears a quorum, or a follower that hears its leader.
+    pub fn has_quorum(&self) -> bool {
+        let heard_at = || self.peers.quorum_heard_at(self.state.voters());
+        if self.state.is_leader() {
+            self.leader.has_quorum(&self.ctx, heard_at())
+        } else {
+            !self.is_cut_off()
+        }
+    }
+
+    /// Whether this replica neither leads nor has heard a leader recently.
+    pub fn is_cut_off(&self) -> bool {
+        !self.state.is_normal() || self.pre_vote.is_leader_silent(&self.ctx, &self.state)
+    }
+
+    /// The log.
+    pub fn log(&self) -> &Log {
+        self.state.log()
+    }
+
+    /// The last op that is committed and in the log.
+    pub fn commit(&self) -> OpNumber {
+        self.state.commit()
+    }
+
+    /// The last applied op. The fast path may reuse the slots up to it (F6).
+    pub fn applied(&self) -> OpNumber {
+        self.state.applied()
+    }
+
+    /// Whether part of the log is not on disk yet.
+    pub fn is_storing(&self) -> bool {
+        self.state.stored_op() < self.state.last_op()
+    }
+
+    /// The replicated state.
+    pub fn service(&self) -> &Service<M> {
+        &self.service
+    }
+
+    pub(crate) fn is_state_loaded(&self) -> bool {
+        self.state.is_loaded()
+    }
+
+    /// The current voters.
+    pub fn electorate(&self) -> Electorate {
+        self.state.voters()
+    }
+
+    /// The voters whose acks count for `op` (M1).
+    pub fn electorate_at(&self, op: OpNumber) -> Electorate {
+        self.state.voters_at(op)
+    }
+
+    /// The member addresses that the log has set.
+    pub fn places(&self) -> &Places {
+        &self.state.past().places
+    }
+
+    /// Whether a member was reported as unreachable.
+    pub fn is_silent(&self, member: ReplicaId) -> bool {
+        self.peers[member].is_unreachable()
+    }
+
+    /// How many ops another member has not acknowledged to this leader.
+    pub fn lag_ops(&self, member: ReplicaId) -> Option<u64> {
+        let lag = self.state.last_op().0.saturating_sub(self.peers.acked(member).0);
+        (self.state.is_leader() && member != self.ctx.config.me).then_some(lag)
+    }
+
+    pub(crate) fn confirmed_op(&self, member: ReplicaId) -> OpNumber {
+        self.peers.confirmed(&self.state, member)
+    }
+
+    /// The limit on the state's size: the lowest of all voters at the leader, and elsewhere the replica's own.
+    pub fn state_bytes_max(&self) -> Option<u64> {
+        let own = ReplicaSet::EMPTY.with(self.ctx.config.me);
+        let members = if self.state.is_leader() { self.state.voters().voters() } else { own };
+        Some(self.peers.state_bytes_max(members).0).filter(|bytes| *bytes != UNBOUNDED)
+    }
+
+    /// Whether Prepares may be sent in GSO batches. Without batching each is its own packet, as in the paper.
+    pub fn sends_trains(&self) -> bool {
+        let accepts = |member| !self.peers[member].is_admitted() || self.peers[member].accepts_gso();
+        self.state.is_leader()
+            && self.ctx.config.batching == Batching::Auto
+            && self.peers.others().iter().all(accepts)
+    }
+
+    /// The current limit on a Prepare's payload.
+    pub fn batch_bytes_max(&self) -> usize {
+        self.peers.batch_bytes_max()
+    }
+
+    /// The longest payload that this member may have to send to another.
+    pub(crate) fn datagram_bytes_max(&self) -> usize {
+        let logged = self.state.log().longest_payload_bytes() + PEER_MESSAGE_ROOM;
+        logged.max(self.ctx.config.payload_bytes_max).max(self.ctx.config.jumbo_bytes_max)
+    }
+
+    /// The progress of the snapshot that this replica is fetching.
+    pub fn transfer(&self) -> Option<Transfer> {
+        self.follower.download().or_else(|| self.fetch.as_ref()?.download())?.status()
+    }
+
+    pub(crate) fn fetchers(&self) -> impl Iterator<Item = (ReplicaId, OpNumber)> {
+        self.donor.receivers()
+    }
+
+    /// The rate for outgoing snapshots, if it is limited.
+    pub(crate) fn transfer_bytes_per_s(&self) -> Option<NonZeroU64> {
+        self.donor.bytes_per_s()
+    }
+
+    /// Counts of the replies to clients.
+    pub fn answers(&self) -> &Tally {
+        &self.ctx.responses
+    }
+
+    /// Latency histograms of the batches that this replica ordered.
+    pub fn stages(&self) -> &Stages {
+        &self.stages
+    }
+
+    /// The replica's state in numbers.
+    pub fn status(&self) -> Status {
+        Status {
+            id: self.ctx.config.me,
+            view: self.view(),
+            last_normal_view: self.state.last_normal_view(),
+            role: self.role(),
+            observes: !self.electorate().has(self.ctx.config.me),
+            voters: (self.electorate().since > OpNumber(0))
+                .then(|| self.electorate().voters().iter().collect()),
+            leader: self.leader(),
+            last_op: self.log().last_op(),
+            commit: self.commit(),
+            applied: self.applied(),
+            digest: self.service.digest(),
+            log_first_op: self.log().first_op(),
+            log_bytes: self.log().payload_bytes() as u64,
+            keys: self.service.keys() as u64,
+            state_bytes: self.service.state_bytes(),
+            state_bytes_max: self.state_bytes_max(),
+            refused_writes: self.quota.refused_writes,
+            client_sessions: self.service.client_sessions() as u64,
+            diverged: self.diverged,
+            transfer: self.transfer(),
+            counters: self.ctx.counters,
+        }
+    }
+}

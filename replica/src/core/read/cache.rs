@@ -1,0 +1,121 @@
+//! What the driver puts into the kernel read cache (L14): responses to reads at the leader, and the redirect for writes at a follower.
+
+use std::net::SocketAddr;
+
+use electrode::endpoint::Rests;
+
+use super::Source;
+use crate::core::context::Context;
+use crate::core::sessions::{Caller, fitting};
+use crate::core::state::State;
+use crate::machine::StateMachine;
+use crate::wire::message::{ClientRequest, Packet, READ, ReplyStatus};
+
+/// Fills stop for the rest of a period once this many have found no free slot. A fill costs as much as a read, which is wasted if
+/// there are far more keys than slots. Frequent queries still get in soon.
+const COLLISIONS_MAX: u32 = 16;
+const PERIOD_NS: u64 = 1_000_000;
+
+/// Fills pause for 1 s after 256 invalidations and 50 ms without a hit. If every key is written before it is read again, they cost
+/// the leader several per cent. The 50 ms let a client that batches its requests try a single one.
+const INVALIDATIONS_MAX: usize = 256;
+const WITHOUT_HIT_NS: u64 = 50_000_000;
+const PAUSE_NS: u64 = 1_000_000_000;
+
+/// A request whose response the kernel may repeat.
+#[derive(Debug)]
+pub struct Asked {
+    /// The client's address.
+    pub by: SocketAddr,
+    /// The encoded request.
+    pub message: Vec<u8>,
+}
+
+impl Asked {
+    /// `None` for a client in this process, whose requests do not pass the kernel.
+    fn new(caller: Caller, command: &[u8]) -> Option<Self> {
+        let (Caller { address, client, request, attempt }, mut message) = (caller, Vec::new());
+        (address.port() != 0
+            && ClientRequest { client, request, attempt, command }.encode(&mut message).is_ok())
+        .then_some(Self { by: address, message })
+    }
+}
+
+#[derive(Debug, Default)]
+pub struct CacheFills {
+    pending: Vec<Asked>,
+    collisions_left: u32,
+    period_end: u64,
+    /// The time of the first invalidation since the last hit, and their number.
+    invalidations: Option<(u64, usize)>,
+    /// The last writer that this follower redirected.
+    redirected: Option<SocketAddr>,
+}
+
+impl CacheFills {
+    pub(super) fn on_answered(&mut self, ctx: &Context, caller: Caller, query: &[u8]) {
+        if ctx.now >= self.period_end {
+            (self.collisions_left, self.period_end) = (COLLISIONS_MAX, ctx.now + PERIOD_NS);
+        }
+        if ctx.config.kernel_answers && self.collisions_left > 0 {
+            self.pending.extend(Asked::new(caller, query));
+        }
+    }
+
+    pub fn has_pending(&self) -> bool {
+        !self.pending.is_empty()
+    }
+
+    pub fn take_pending(&mut self) -> Vec<Asked> {
+        std::mem::take(&mut self.pending)
+    }
+
+    /// Returns whether to continue filling.
+    pub fn on_collision(&mut self) -> bool {
+        self.collisions_left = self.collisions_left.saturating_sub(1);
+        self.collisions_left > 0
+    }
+
+    pub fn on_invalidated(&mut self, now: u64, entries: usize) {
+        let (since, count) = self.invalidations.get_or_insert((now, 0));
+        *count += entries;
+        if *count >= INVALIDATIONS_MAX && now >= *since + WITHOUT_HIT_NS {
+            *self = Self { period_end: now + PAUSE_NS, ..Self::default() };
+        }
+    }
+
+    pub fn on_hit(&mut self) {
+        self.invalidations = None;
+    }
+
+    pub fn on_redirected(&mut self, ctx: &Context, caller: Caller) {
+        if ctx.config.kernel_answers && (caller.request & READ, caller.attempt) == (0, 1) {
+            self.redirected = Some(caller.address);
+        }
+    }
+
+    /// A write by the last redirected client, and the response that fits any write.
+    pub fn take_redirect(&mut self, ctx: &Context, state: &State) -> Option<(Asked, Vec<u8>)> {
+        let caller = Caller { address: self.redirected.take()?, client: 0, request: 0, attempt: 1 };
+        let (write, addresses, mut response) =
+            (Asked::new(caller, &[])?, state.past().places.for_clients(), Vec::new());
+        caller
+            .response(state, ReplyStatus::NotLeader, fitting(&addresses, ctx.config.part_bytes_max()))
+            .encode(&mut response);
+        Some((write, response))
+    }
+}
+
+impl<M: StateMachine> Source<'_, M> {
+    /// Appends the current response to an encoded request, and returns its cache key. `None` if it cannot be cached.
+    pub fn cache_entry(&self, request: &[u8], response: &mut Vec<u8>) -> Option<Rests> {
+        let Ok(Packet::Request(request)) = Packet::parse(request) else { return None };
+        let (key, mut result) = (self.service.try_ground(request.command)?.rests(), Vec::new());
+        if !self.service.try_read(request.command, &mut result) || !self.fits_datagram(&result) {
+            return None;
+        }
+        let anybody = Caller { attempt: 0, ..Caller::of(([0; 4], 0).into(), request) };
+        anybody.response(self.state, ReplyStatus::Ok, &result).encode(response);
+        Some(key)
+    }
+}

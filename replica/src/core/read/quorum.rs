@@ -1,0 +1,178 @@
+//! Quorum reads (L16): a follower asks a quorum where their logs end, and reads once it has applied the longest.
+//!
+//! They need no clocks, and avoid the leader if enough followers are up. Reads share the next query. A read is redirected to the leader
+//! if it takes too long, depends on the time or has a result that needs fragments.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use electrode::types::{OpNumber, ReplicaId, ReplicaSet};
+
+use super::Source;
+use crate::core::action::Action;
+use crate::core::context::{Context, NEVER};
+use crate::core::plant::Plant;
+use crate::core::sessions::Caller;
+use crate::core::state::State;
+use crate::machine::{StateMachine, Verb};
+use crate::wire::message::{LOCAL, READ};
+use crate::wire::voters::Electorate;
+
+/// In retry intervals.
+const TIMEOUT: u64 = 4;
+/// For how many leader timeouts a failure is remembered.
+const BACKOFF: u64 = 3;
+/// After this many bytes of oversized results, the remaining reads are redirected without being executed.
+const WASTED_BYTES_MAX: usize = 1 << 20;
+
+/// One query, and the reads that arrived before it was sent.
+#[derive(Debug)]
+struct Query {
+    number: u64,
+    sent_at: u64,
+    voters: Electorate,
+    responded: ReplicaSet,
+    longest: OpNumber,
+    /// The first targets were too slow.
+    went_to_all: bool,
+    reads: Vec<(Caller, Bytes)>,
+}
+
+#[derive(Debug, Default)]
+pub struct QuorumReads {
+    queued: Vec<(Caller, Bytes)>,
+    open: Option<Query>,
+    /// These wait for ops to be applied.
+    confirmed: VecDeque<Query>,
+    /// The reads in all three stages.
+    count: u64,
+    /// The voters that responded when all were asked, and until when they are asked first.
+    fastest: (ReplicaSet, u64),
+    paused_until: u64,
+    result: Vec<u8>,
+}
+
+impl QuorumReads {
+    fn timeout_at(&self, ctx: &Context) -> u64 {
+        let timeout = TIMEOUT * ctx.config.repair_retry_ns.max(2 * ctx.config.commit_notice_delay_ns);
+        self.confirmed.front().or(self.open.as_ref()).map_or(NEVER, |query| query.sent_at + timeout)
+    }
+
+    pub fn deadline(&self, ctx: &Context) -> u64 {
+        let open = self.open.as_ref().filter(|open| !open.went_to_all);
+        open.map_or(NEVER, |open| open.sent_at + ctx.config.repair_retry_ns).min(self.timeout_at(ctx))
+    }
+
+    pub fn is_idle(&self) -> bool {
+        self.count == 0
+    }
+
+    pub fn awaits_commit(&self) -> bool {
+        !self.confirmed.is_empty()
+    }
+
+    /// Queues a request if it is a read that this follower can answer.
+    pub fn push(
+        &mut self,
+        ctx: &mut Context,
+        machine: &impl StateMachine,
+        caller: Caller,
+        query: &[u8],
+    ) -> bool {
+        let accepts = ctx.config.follower_reads
+            && caller.request & (READ | LOCAL) == READ
+            && ctx.now >= self.paused_until
+            && self.count < ctx.config.window_ops
+            && machine.check(query, Verb::Read) == Some(Verb::Read)
+            && machine.ends_ms(query).is_none();
+        if accepts {
+            let sent = self.open.as_mut().filter(|_| ctx.planted(Plant::P28));
+            sent.map_or(&mut self.queued, |open| &mut open.reads).push((caller, ctx.payloads.copy(query)));
+            self.count += 1;
+        }
+        accepts
+    }
+
+    pub fn on_tail(&mut self, ctx: &Context, from: ReplicaId, number: u64, last: OpNumber) {
+        let Some(open) = self.open.as_mut().filter(|open| open.number == number && open.voters.has(from))
+        else {
+            return;
+        };
+        (open.responded, open.longest) = (open.responded.with(from), open.longest.max(last));
+        if open.responded.len() + usize::from(ctx.planted(Plant::P27)) >= open.voters.quorum() {
+            if open.went_to_all {
+                self.fastest = (open.responded, ctx.now + BACKOFF * ctx.config.leader_timeout_ns);
+            }
+            self.confirmed.extend(self.open.take());
+        }
+    }
+
+    /// Answers the reads whose ops are applied, and sends a query for new ones.
+    pub fn advance(&mut self, ctx: &mut Context, source: &Source<'_, impl StateMachine>, time_ms: u64) {
+        let (state, voters, mut wasted_bytes) = (source.state, source.state.voters(), 0);
+        while self.confirmed.front().is_some_and(|query| query.longest <= state.applied())
+            && let Some(query) = self.confirmed.pop_front()
+        {
+            self.count -= query.reads.len() as u64;
+            for (caller, read) in query.reads {
+                // Quorums of other voters need not overlap with the one that responded.
+                if query.voters == voters
+                    && wasted_bytes <= WASTED_BYTES_MAX
+                    && source.service.machine().ends_ms(&read).is_none()
+                {
+                    if source.answer(ctx, caller, &read, time_ms, &mut self.result) {
+                        ctx.counters.reads_by_tails += 1;
+                        continue;
+                    }
+                    wasted_bytes += self.result.len();
+                }
+                ctx.counters.requests_not_leader += 1;
+                caller.redirect(ctx, state);
+            }
+        }
+        if self.open.is_none() && !self.queued.is_empty() {
+            ctx.counters.tail_questions += 1;
+            let (number, reads) = (ctx.counters.tail_questions, std::mem::take(&mut self.queued));
+            let (responded, longest) = (ReplicaSet::EMPTY, OpNumber(0));
+            self.open = Some(Query {
+                number,
+                sent_at: ctx.now,
+                voters,
+                responded,
+                longest,
+                went_to_all: false,
+                reads,
+            });
+            let targets =
+                if ctx.now < self.fastest.1 { self.fastest.0 } else { neighbours(ctx.config.me, state) };
+            ctx.push(Action::AskTails { number, targets });
+        }
+    }
+
+    /// Asks all voters if the first ones are silent. Gives up if that does not help or this replica lags.
+    pub fn tick(&mut self, ctx: &mut Context, state: &State) {
+        if ctx.now >= self.timeout_at(ctx) {
+            let Self { queued, open, confirmed, count, .. } = std::mem::take(self);
+            self.paused_until = ctx.now + BACKOFF * ctx.config.leader_timeout_ns;
+            ctx.counters.requests_not_leader += count;
+            let reads = confirmed.into_iter().chain(open).flat_map(|query| query.reads).chain(queued);
+            reads.for_each(|(caller, _)| caller.redirect(ctx, state));
+        } else if ctx.now >= self.deadline(ctx)
+            && let Some(open) = &mut self.open
+        {
+            open.went_to_all = true;
+            ctx.push(Action::AskTails {
+                number: open.number,
+                targets: open.voters.voters().difference(open.responded),
+            });
+        }
+    }
+}
+
+/// Completes a quorum with the voters whose IDs follow `me`, which spreads the load. The leader comes last.
+fn neighbours(me: ReplicaId, state: &State) -> ReplicaSet {
+    let voters = state.voters();
+    let others = voters.voters().without(me).without(state.leader());
+    let ring = others.iter().filter(|other| *other > me).chain(others.iter().filter(|other| *other < me));
+    ring.chain([state.leader()]).take(voters.quorum() - usize::from(voters.has(me))).collect()
+}

@@ -1,0 +1,255 @@
+//! Role changes: freezing and opening the gate, and installing a fetched log in between (U1 to U6).
+//!
+//! To freeze, the replica emits [`Action::Freeze`]. The driver closes the gate, delivers what it acknowledged and calls
+//! [`Replica::on_frozen`].
+
+use bytes::Bytes;
+use electrode::types::{OpNumber, ReplicaSet, View};
+
+use super::normal::{Follower, Leader};
+use super::pipeline::Pipeline;
+use super::plant::Plant;
+use super::service::Service;
+use super::transfer::Fetched;
+use super::{Action, Departure, Fatal, GateRole, News, Replica, Role, StartError};
+use crate::machine::StateMachine;
+use crate::wire::compat;
+use crate::wire::peer::{PeerMessage, ViewStart};
+
+/// The replica stops at this many unusable snapshots in a row. One may be corrupted in transit, but a faulty donor's always are.
+const SNAPSHOT_TRIES: u32 = 3;
+
+/// What to do once the gate is frozen.
+#[derive(Debug)]
+pub enum Intent {
+    ChangeView {
+        view: View,
+        why: Departure,
+    },
+    /// Join a view that has started.
+    EnterView {
+        view: View,
+        start: ViewStart,
+    },
+    /// Replace a follower's log with a snapshot.
+    CatchUp {
+        op: OpNumber,
+        snapshot: Bytes,
+    },
+    /// Recover from a rollback, in this view or a later one (D7).
+    Recover {
+        view: View,
+    },
+}
+
+impl Intent {
+    fn view(&self) -> View {
+        match self {
+            Self::ChangeView { view, .. } | Self::EnterView { view, .. } | Self::Recover { view } => *view,
+            Self::CatchUp { .. } => View(0),
+        }
+    }
+}
+
+impl<M: StateMachine> Replica<M> {
+    /// Takes a role, and discards all state of the previous one.
+    pub(super) fn enter(&mut self, role: Role) {
+        let Self { ctx, state, .. } = self;
+        state.set_role(role);
+        self.peers.reset_activity(ctx, state);
+        (self.leader, self.follower, self.pipeline) =
+            (Leader::new(ctx, state), Follower::new(ctx), Pipeline::new(ctx));
+        (self.reads, self.fetch, self.recovery, self.formation) = Default::default();
+        self.sessions.reset();
+        self.time.reset();
+        self.membership.reset(ctx.now);
+        self.fit_batches();
+    }
+
+    /// Moves to a view behind a frozen gate.
+    pub(super) fn advance_view(&mut self, view: View) {
+        if !self.state.is_reconfigurable() && compat::is_reconfigurable(view) {
+            // Learners can make promises from now on. Until now they could lose their storage unnoticed.
+            for learner in self.peers.others().difference(ReplicaSet::all(self.ctx.config.members)).iter() {
+                self.handshake.forget(&mut self.ctx, &mut self.state, &mut self.peers, learner);
+            }
+        }
+        self.state.set_view(view);
+    }
+
+    pub(super) fn leave_for(&mut self, view: View, why: Departure) {
+        self.freeze_for(Intent::ChangeView { view, why });
+    }
+
+    /// Carries out `intent`, after freezing the gate if it is open.
+    pub(super) fn freeze_for(&mut self, intent: Intent) {
+        match self.state.role() {
+            Role::Leader | Role::Follower if !self.ctx.planted(Plant::A4) => {
+                self.enter(Role::Freezing);
+                self.intent = Some(intent);
+                self.ctx.push(Action::Freeze);
+            }
+            Role::Freezing if Some(intent.view()) > self.intent.as_ref().map(Intent::view) => {
+                self.intent = Some(intent)
+            }
+            Role::Freezing => {}
+            // A recovering replica takes no part in view changes (U5).
+            Role::Recovering if !matches!(intent, Intent::Recover { .. }) && !self.ctx.planted(Plant::B3) => {
+                self.ctx.ignore()
+            }
+            Role::Stopped => self.ctx.ignore(),
+            _ => self.carry_out(intent),
+        }
+    }
+
+    /// The gate is frozen (U1) and drained (U2). The driver read `last_leader_ns` after that (U3).
+    pub fn on_frozen(&mut self, now: u64, last_leader_ns: u64) {
+        self.ctx.advance(now);
+        let Some(intent) = self.intent.take().filter(|_| self.state.role() == Role::Freezing) else { return };
+        if !self.state.is_own_view() {
+            self.grant.on_frozen(&self.ctx, self.state.view(), self.pre_vote.heard_at().max(last_leader_ns));
+        }
+        if let Intent::ChangeView { why, .. } = intent {
+            if why == Departure::Silence
+                && last_leader_ns.saturating_add(self.ctx.config.leader_timeout_ns) > self.ctx.now
+            {
+                // The kernel heard the leader during the freeze (U9).
+                return self.open_gate();
+            }
+            self.ctx.report(News::Leaves { view: self.state.view(), why });
+        }
+        self.carry_out(intent);
+    }
+
+    fn carry_out(&mut self, intent: Intent) {
+        match intent {
+            Intent::ChangeView { view, why } => {
+                if why == Departure::Handover {
+                    // This lets all members sync at the same time. It is not a vote, and this replica never leads the old view again (L11).
+                    self.ctx.broadcast(&PeerMessage::StartViewChange { view });
+                }
+                self.start_view_change(view);
+            }
+            Intent::EnterView { view, start } => self.join_view(view, start),
+            Intent::CatchUp { op, snapshot } => self.catch_up(op, snapshot),
+            Intent::Recover { view } => {
+                self.advance_view(view);
+                self.state.save_views(&mut self.ctx);
+                self.start_recovery(true);
+            }
+        }
+    }
+
+    /// Starts normal operation on the current view's log.
+    pub(super) fn open_gate(&mut self) {
+        if self.state.role() == Role::Forming {
+            // From here on there is something to remember (D3).
+            self.state.save_views(&mut self.ctx);
+        }
+        let (view, leader) = (self.state.view(), self.state.leader());
+        let (role, gate, event) = match self.state.is_own_view() {
+            true => (Role::Leader, GateRole::Lead, News::Leads { view }),
+            false => (Role::Follower, GateRole::Follow, News::Follows { view, leader }),
+        };
+        self.enter(role);
+        self.grant = Default::default();
+        self.pre_vote.restart(self.ctx.now, self.ctx.config.leader_timeout_ns);
+        self.ctx.report(event);
+        self.ctx.push(Action::OpenGate {
+            role: gate,
+            view,
+            leader,
+            last_op: self.state.last_op(),
+            commit: self.state.commit(),
+        });
+        if role == Role::Follower {
+            self.request_cluster_id();
+        }
+        self.end_transfer();
+        if role == Role::Follower && self.ctx.config.durable {
+            // Opening resets the gate's durable op (F8).
+            self.ctx.push(Action::Acknowledge { op: self.state.stored_op() });
+        }
+    }
+
+    /// Replaces a follower's log with a snapshot that covers it. If the snapshot is unusable, the gap triggers another request.
+    fn catch_up(&mut self, op: OpNumber, snapshot: Bytes) {
+        let end = if self.ctx.planted(Plant::P5) { self.state.applied() } else { self.state.last_op() };
+        if op > end && self.restore_fetched(op, &snapshot) {
+            self.ctx.counters.catch_ups += 1;
+            let (view, snapshot) = (self.state.view(), Some((op, snapshot)));
+            self.ctx.push(Action::InstallLog { view, keep: OpNumber(0), snapshot, entries: Vec::new() });
+            self.state.mark_durable(op);
+        }
+        if self.state.role() != Role::Stopped {
+            self.open_gate();
+        }
+    }
+
+    /// Replaces the log with that of `view`. The log is on disk before the last normal view says so (D3). Returns false if the
+    /// replica has stopped or has to fetch again.
+    pub(super) fn install(&mut self, fetched: Fetched, view: View) -> bool {
+        let Fetched { keep, snapshot, entries } = fetched;
+        let truncated = match &snapshot {
+            Some((op, bytes)) if self.restore_fetched(*op, bytes) => Ok(()),
+            Some(_) => return false,
+            None => {
+                let mut new = entries.iter().map(|entry| &entry.payload);
+                if let Some(lost) =
+                    self.state.log().entries_from(keep.next()).find(|old| new.next() != Some(&old.payload))
+                {
+                    self.ctx.report(News::GivesUp { first: lost.first });
+                }
+                self.state.truncate(keep)
+            }
+        };
+        if let Err(error) =
+            truncated.and_then(|()| entries.iter().try_for_each(|entry| self.state.append(entry.clone())))
+        {
+            self.state.stop(&mut self.ctx, error.into());
+            return false;
+        }
+        // The view was saved before the vote. Without a stored log the last normal view may lag, because the next incarnation
+        // recovers before it votes and starts with a new lease grant (L12).
+        let is_saved = !self.ctx.config.durable && self.state.role() == Role::ViewChange;
+        self.advance_view(view);
+        self.state.set_last_normal_view(view);
+        if self.ctx.planted(Plant::P6) {
+            self.state.save_views(&mut self.ctx);
+        }
+        self.ctx.push(Action::InstallLog { view, keep, snapshot, entries });
+        self.on_log_stored();
+        if !is_saved {
+            self.state.save_views(&mut self.ctx);
+        }
+        true
+    }
+
+    /// Replaces the state machine and the log with a stored or fetched snapshot.
+    pub(super) fn restore(&mut self, op: OpNumber, bytes: &Bytes) -> Result<(), StartError> {
+        let (service, restored) =
+            Service::restore_into(self.machines.make(), bytes, self.ctx.config.client_sessions_max)?;
+        if restored != op {
+            return Err(StartError::Misnamed(restored));
+        }
+        (self.service, self.diverged, self.bad_snapshots) = (service, None, 0);
+        self.state.restore(op);
+        self.adopt_applied_membership();
+        Ok(())
+    }
+
+    pub(super) fn restore_fetched(&mut self, op: OpNumber, bytes: &Bytes) -> bool {
+        let reason = match (op > self.state.applied()).then(|| self.restore(op, bytes)) {
+            Some(Ok(())) => return true,
+            Some(Err(StartError::Snapshot(error))) => error.to_string(),
+            Some(Err(_)) => format!("it does not end at the declared op {op}"),
+            None => format!("it ends at op {op}, which is already applied"),
+        };
+        self.ctx.counters.snapshots_refused += 1;
+        self.bad_snapshots += 1;
+        if self.bad_snapshots >= SNAPSHOT_TRIES {
+            self.state.stop(&mut self.ctx, Fatal::Snapshot { reason });
+        }
+        false
+    }
+}

@@ -1,0 +1,44 @@
+//! Replies to clients.
+
+use std::net::SocketAddr;
+
+use crate::core::context::Context;
+use crate::core::state::State;
+use crate::wire::message::{ClientReply, ClientRequest, ReplyStatus};
+
+/// Identifies a request and the address for its reply.
+#[derive(Copy, Clone, Debug)]
+pub struct Caller {
+    pub address: SocketAddr,
+    pub client: u64,
+    pub request: u64,
+    pub attempt: u16,
+}
+
+impl Caller {
+    pub fn of(address: SocketAddr, request: ClientRequest<'_>) -> Self {
+        Self { address, client: request.client, request: request.request, attempt: request.attempt }
+    }
+
+    pub fn response<'a>(self, state: &State, status: ReplyStatus, result: &'a [u8]) -> ClientReply<'a> {
+        let Self { client, request, attempt, .. } = self;
+        ClientReply { status, leader: state.leader(), view: state.view(), client, request, attempt, result }
+    }
+
+    /// A result that does not fit a datagram is sent empty.
+    pub fn reply(self, ctx: &mut Context, state: &State, status: ReplyStatus, result: &[u8]) {
+        let reply = self.response(state, status, fitting(result, ctx.config.part_bytes_max()));
+        ctx.responses.note(&reply);
+        ctx.send_datagram(self.address, reply.encoded_bytes(), |out| reply.encode(out));
+    }
+
+    /// Names the leader, with the member addresses that the client's configuration may lack.
+    pub fn redirect(self, ctx: &mut Context, state: &State) {
+        self.reply(ctx, state, ReplyStatus::NotLeader, &state.past().places.for_clients());
+    }
+}
+
+/// `result` if it has at most `bytes_max`, or else nothing.
+pub fn fitting(result: &[u8], bytes_max: usize) -> &[u8] {
+    if result.len() <= bytes_max { result } else { &[] }
+}

@@ -1,0 +1,164 @@
+//! The leader's state of client sessions: writes in flight, and commands and results that travel in fragments.
+//!
+//! It ends with the leadership, and clients then start again. The replicated part is the [client table](super::client_table).
+
+mod caller;
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+use bytes::Bytes;
+
+use super::client_table::Lookup;
+use super::context::Context;
+use super::in_flight::{InFlight, InFlightLookup};
+use super::large::{Added, Allowance, Assemblies, RESULT_BYTES_MAX, Results, Validator};
+use super::plant::Plant;
+use super::service::Service;
+use super::state::State;
+use crate::machine::StateMachine;
+use crate::wire::message::{ClientReply, Have, PART_HEADER_BYTES, Part, ReplyStatus, WINDOW_PARTS, window};
+pub use caller::{Caller, fitting};
+
+/// The result of deduplicating a write.
+pub enum Novelty {
+    New,
+    /// The client has its reply, or will get it when the write commits.
+    Known,
+    UnknownSession,
+}
+
+#[derive(Debug, Default)]
+pub struct Sessions {
+    in_flight: InFlight,
+    assemblies: Assemblies,
+    results: Results,
+    validator: Validator,
+    /// For [`Plant::B4`]: the last accepted request of each session.
+    accepted: BTreeMap<u64, u64>,
+}
+
+impl Sessions {
+    /// Call when the role has changed.
+    pub fn reset(&mut self) {
+        (self.in_flight, self.assemblies, self.results) = Default::default();
+    }
+
+    #[cfg(any(test, feature = "simulation"))]
+    pub fn seed_address_validation(&mut self, seed: u64) {
+        self.validator = Validator::with_secret(seed);
+    }
+
+    pub fn expire(&mut self, now: u64) {
+        self.assemblies.expire(now);
+        self.results.expire(now);
+    }
+
+    /// Looks a write up, and answers it if it is stale or already applied.
+    pub fn deduplicate(
+        &mut self,
+        ctx: &mut Context,
+        state: &State,
+        service: &Service<impl StateMachine>,
+        caller: Caller,
+    ) -> Novelty {
+        let Caller { address, client, request, .. } = caller;
+        if ctx.planted(Plant::B4) && self.accepted.get(&client) >= Some(&request) {
+            return Novelty::Known;
+        }
+        // Writes in flight are newer than the client table.
+        let lookup = match self.in_flight.lookup(client, request, address) {
+            InFlightLookup::Newer => Lookup::New,
+            InFlightLookup::Stale => Lookup::Stale,
+            InFlightLookup::Absent => service.lookup(client, request),
+            InFlightLookup::Duplicate => {
+                ctx.counters.requests_in_flight += 1;
+                return Novelty::Known;
+            }
+        };
+        let (counter, status, result) = match lookup {
+            Lookup::Unknown if request != 1 || service.was_evicted(client) => return Novelty::UnknownSession,
+            Lookup::New | Lookup::Unknown => return Novelty::New,
+            Lookup::Stale => (&mut ctx.counters.requests_stale, ReplyStatus::Stale, &[][..]),
+            Lookup::Cached(result) => (&mut ctx.counters.requests_cached, ReplyStatus::Ok, result),
+        };
+        *counter += 1;
+        caller.reply(ctx, state, status, result);
+        Novelty::Known
+    }
+
+    pub fn accept(&mut self, ctx: &mut Context, caller: Caller) {
+        ctx.counters.requests_accepted += 1;
+        self.in_flight.insert(caller.client, caller.request, caller.address);
+        if ctx.planted(Plant::B4) {
+            self.accepted.insert(caller.client, caller.request);
+        }
+    }
+
+    /// A write was applied. Returns who waits for it.
+    pub fn complete(&mut self, client: u64, request: u64) -> Option<Caller> {
+        Some(Caller { address: self.in_flight.complete(client, request)?, client, request, attempt: 0 })
+    }
+
+    /// Returns the command once it is complete. Only the last fragment of a window is acknowledged.
+    pub fn add_fragment(&mut self, ctx: &mut Context, from: SocketAddr, part: &Part<'_>) -> Option<Vec<u8>> {
+        match self.assemblies.add(ctx.now, part) {
+            Added::Whole(command) => return Some(command),
+            Added::Have(have) if part.asks => {
+                let have = Have { client: part.client, request: part.request, have };
+                ctx.send_datagram(from, size_of::<Have>(), |out| have.encode(out));
+            }
+            Added::Have(_) => {}
+        }
+        None
+    }
+
+    /// Keeps a reassembled command, so that a retry need not send it again.
+    pub fn keep_command(&mut self, now: u64, caller: Caller, command: Vec<u8>) {
+        self.assemblies.put_back(now, caller.client, caller.request, command);
+    }
+
+    pub fn discard_fragments(&mut self, caller: Caller) {
+        self.assemblies.forget(caller.client, caller.request);
+    }
+
+    pub fn fragment_bytes(&self) -> usize {
+        self.assemblies.bytes()
+    }
+
+    /// Keeps a result that does not fit a datagram, and tells the client to pull it.
+    pub fn offer_result(&mut self, ctx: &mut Context, state: &State, caller: Caller, result: &[u8]) {
+        debug_assert!(result.len() <= RESULT_BYTES_MAX);
+        caller.reply(ctx, state, ReplyStatus::Large, &ClientReply::describe_large(result));
+        self.results.keep(
+            ctx.now,
+            caller.address,
+            caller.client,
+            caller.request,
+            Bytes::copy_from_slice(result),
+        );
+    }
+
+    /// Sends a result from byte `have` on. Returns false if it is gone or belongs to another address.
+    pub fn send_result(
+        &mut self,
+        ctx: &mut Context,
+        caller: Caller,
+        have: usize,
+        payload_bytes: usize,
+    ) -> bool {
+        let Caller { address, client, request, .. } = caller;
+        let Some(result) = self.results.get(ctx.now, address, client, request) else { return false };
+        let (count, payload_bytes) = match self.results.allowance(ctx.now, client, have, &mut self.validator)
+        {
+            Allowance::Nothing => return true,
+            Allowance::Fragment(bytes) => (1, payload_bytes.min(PART_HEADER_BYTES + bytes)),
+            Allowance::Window => (WINDOW_PARTS, payload_bytes),
+        };
+        for mut part in window(client, request, 0, &result, have, payload_bytes).take(count) {
+            part.asks |= count == 1;
+            ctx.send_datagram(address, PART_HEADER_BYTES + part.bytes.len(), |out| part.encode(out));
+        }
+        true
+    }
+}

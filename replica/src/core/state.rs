@@ -1,0 +1,379 @@
+//! View, role, log and commit number. Every change to them is a method of [`State`], which asserts the cheap invariants in all builds.
+//!
+//! An assertion fails only because of a bug. Numbers that come from the network are clamped, or refused with an error.
+
+use electrode::abi::MEMBERS_MAX;
+use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
+
+use super::action::{Action, Fatal, Warning};
+use super::config::ReplicaConfig;
+use super::context::Context;
+use super::log::{Log, LogEntry, NotContiguous};
+use super::past::Past;
+use super::plant::Plants;
+use crate::wire::compat::{self, leader_of};
+use crate::wire::place::Place;
+use crate::wire::voters::Electorate;
+
+#[derive(Copy, Clone, Debug, PartialEq, Eq)]
+pub enum Role {
+    Forming,
+    Leader,
+    Follower,
+    /// The driver is freezing and draining the gate. The replica accepts the drained entries and answers nobody.
+    Freezing,
+    ViewChange,
+    Recovering,
+    Stopped,
+}
+
+#[derive(Debug)]
+pub struct State {
+    me: ReplicaId,
+    founders: usize,
+    /// Planted bugs break the invariants, and the simulator's checkers must find the consequences without help.
+    has_plants: bool,
+    role: Role,
+    view: View,
+    leader: ReplicaId,
+    /// Stored, not derived from the log (U4).
+    last_normal_view: View,
+    log: Log,
+    /// The last op that is both committed and in the log.
+    commit: OpNumber,
+    applied: OpNumber,
+    /// The last op on disk; `None` if the log is not stored.
+    durable: Option<OpNumber>,
+    /// Local reads wait for this op. `None` from a restart until the replica joins a view.
+    load_target: Option<OpNumber>,
+    /// The last voter change that the state machine's state includes.
+    applied_voters: Option<Electorate>,
+    /// The latest voter change that a peer has applied.
+    reported_voters: Option<Electorate>,
+    past: Past,
+}
+
+/// Transitions.
+impl State {
+    /// `views` are the stored view and last normal view, if there are any.
+    pub fn new(config: &ReplicaConfig, views: Option<(View, View)>) -> Self {
+        let (view, last_normal_view) = views.unwrap_or_default();
+        Self {
+            me: config.me,
+            founders: config.members,
+            has_plants: config.plants != Plants::NONE,
+            role: Role::Forming,
+            view,
+            leader: leader_of(view, config.members),
+            last_normal_view,
+            log: Log::default(),
+            commit: OpNumber(0),
+            applied: OpNumber(0),
+            durable: config.durable.then_some(OpNumber(0)),
+            load_target: views.is_none().then_some(OpNumber(0)),
+            applied_voters: None,
+            reported_voters: None,
+            past: config.past.clone(),
+        }
+    }
+
+    /// Lets a test skip the steps that lead to a state.
+    #[cfg(test)]
+    pub fn unchecked(&mut self) -> &mut Self {
+        self.has_plants = true;
+        self
+    }
+
+    #[track_caller]
+    #[inline]
+    fn require(&self, holds: bool, invariant: &str) {
+        assert!(holds || self.has_plants, "{invariant} ({:?} in view {})", self.role, self.view);
+    }
+
+    pub fn set_role(&mut self, role: Role) {
+        self.require(self.role != Role::Stopped, "a stopped replica stays stopped");
+        self.require(
+            self.is_normal() == (role == Role::Freezing),
+            "normal operation ends with a freeze (U1)",
+        );
+        if matches!(role, Role::Leader | Role::Follower) {
+            self.require((role == Role::Leader) == self.is_own_view(), "the view determines the leader");
+            self.require(self.last_normal_view == self.view, "the gate opens on the view's log (U6)");
+            // The commit number is not stored, but the log of the first view after a restart holds every op that was applied
+            // before. A later view can lower the target, because it may discard uncommitted ops.
+            let earlier = self.load_target.filter(|_| self.role != Role::Recovering);
+            self.load_target = Some(earlier.map_or(self.last_op(), |earlier| earlier.min(self.last_op())));
+        }
+        let has_votes = matches!(self.role, Role::Forming | Role::ViewChange);
+        self.require(role != Role::Leader || has_votes, "only an election makes a leader (L11)");
+        self.role = role;
+    }
+
+    /// Ends the replica. The driver freezes the gate.
+    pub fn stop(&mut self, ctx: &mut Context, reason: Fatal) {
+        self.role = Role::Stopped;
+        ctx.push(Action::Fatal(reason));
+    }
+
+    pub fn set_view(&mut self, view: View) {
+        self.require(view >= self.view, "the view never decreases");
+        self.require(!self.is_normal(), "the view changes only behind a frozen gate (U3)");
+        (self.view, self.leader) = (view, self.leader_of(view));
+    }
+
+    /// The log is now a prefix of the log of `view`.
+    pub fn set_last_normal_view(&mut self, view: View) {
+        self.require(!self.is_normal(), "the log is replaced only behind a frozen gate (U6)");
+        self.last_normal_view = view.min(self.view);
+    }
+
+    /// The driver executes no further action until both views are on disk (D3).
+    pub fn save_views(&self, ctx: &mut Context) {
+        ctx.push(Action::SaveState { view: self.view, last_normal_view: self.last_normal_view });
+    }
+
+    pub fn append(&mut self, entry: LogEntry) -> Result<(), NotContiguous> {
+        self.require(!self.is_normal() || entry.view == self.view, "only the view's leader extends its log");
+        self.log.append(entry)
+    }
+
+    /// Discards the ops after `keep`. Fails if that would split a batch, which no correct peer asks for.
+    pub fn truncate(&mut self, keep: OpNumber) -> Result<(), NotContiguous> {
+        assert!(keep >= self.commit, "committed ops are never discarded");
+        self.require(!self.is_normal(), "the log is truncated only behind a frozen gate (U6)");
+        if let Some(&LogEntry { first, last, .. }) = self.log.get(keep).filter(|entry| entry.last > keep) {
+            return Err(NotContiguous { first, last, end: keep });
+        }
+        self.log.truncate_suffix(keep);
+        Ok(())
+    }
+
+    /// A snapshot of the state after `op` replaces the log.
+    pub fn restore(&mut self, op: OpNumber) {
+        self.require(
+            op >= self.commit && !self.is_normal(),
+            "a snapshot only moves a frozen replica forward",
+        );
+        (self.applied, self.commit) = (op, self.commit.max(op));
+        self.log.reset(op);
+    }
+
+    /// Commits what the log holds up to `op` (F10). Returns whether the commit number grew.
+    pub fn commit_to(&mut self, op: OpNumber) -> bool {
+        self.require(self.is_normal(), "ops commit only on the log of the current view");
+        let op = op.min(self.last_op());
+        let grows = op > self.commit;
+        self.commit = self.commit.max(op);
+        grows
+    }
+
+    #[inline]
+    pub fn mark_applied(&mut self, op: OpNumber) {
+        self.require(op == self.applied.next() && op <= self.commit, "committed ops are applied in order");
+        self.applied = op;
+    }
+
+    /// Storage holds the log up to `op`.
+    pub fn mark_durable(&mut self, op: OpNumber) {
+        self.require(op <= self.last_op(), "only logged ops are stored");
+        self.durable = self.durable.map(|_| op);
+    }
+
+    /// Drops applied batches up to `op`, oldest first, until the log has at most `bytes_max`.
+    pub fn compact(&mut self, op: OpNumber, bytes_max: usize) {
+        self.log.shrink_to(bytes_max, op.min(self.applied));
+    }
+
+    /// Changes the stored metadata. The driver executes no further action until it is on disk.
+    pub fn update_past(&mut self, ctx: &mut Context, change: impl FnOnce(&mut Past)) {
+        change(&mut self.past);
+        ctx.push(Action::SavePast(self.past.clone()));
+    }
+
+    /// Also stores the voters, for an incarnation that has no log.
+    pub fn set_applied_voters(&mut self, ctx: &mut Context, applied: Option<Electorate>) {
+        if std::mem::replace(&mut self.applied_voters, applied) != applied
+            && let Some(applied) = applied
+            && self.past.electorate().is_none_or(|stored| stored.since < applied.since)
+        {
+            self.update_past(ctx, |past| past.set_electorate(applied));
+            if let Some(voter) =
+                applied.voters().difference(ReplicaSet::all(ctx.config.everybody())).iter().next()
+            {
+                ctx.warn(Warning::UnknownVoter(voter));
+            }
+        }
+    }
+
+    pub fn report_voters(&mut self, voters: Electorate) {
+        if voters.size() > 0 && voters.since > self.reported_voters.map_or(OpNumber(0), |known| known.since) {
+            self.reported_voters = Some(voters);
+        }
+    }
+
+    /// Discards a reported voter change that comes after `op`.
+    pub fn discard_reported_voters(&mut self, op: OpNumber) {
+        self.reported_voters.take_if(|reported| reported.since > op);
+    }
+
+    /// Stores the member addresses that are newer than the known ones (M7).
+    pub fn learn_addresses<'a>(&mut self, ctx: &mut Context, places: impl IntoIterator<Item = &'a Place>) {
+        if self.past.places.learn(places) {
+            self.update_past(ctx, |_| ());
+            ctx.push(Action::FollowPlaces);
+        }
+    }
+
+    /// Panics if an invariant is broken that relates several fields or needs a scan of the log.
+    #[cfg(any(test, feature = "simulation"))]
+    pub fn check_invariants(&self) {
+        self.require(self.last_normal_view <= self.view, "the last normal view is not in the future");
+        self.require(self.commit <= self.last_op(), "the log holds the committed ops");
+        self.require(self.applied == self.commit, "committed ops are applied at once");
+        self.require(self.log.first_op() <= self.applied.next(), "only applied ops are compacted");
+        self.require(self.stored_op() <= self.last_op(), "only logged ops are stored");
+        let mut tail = self.log.entries_from(self.commit.next());
+        let end = tail.try_fold(self.commit, |end, entry| (entry.first <= end.next()).then_some(entry.last));
+        self.require(end == Some(self.last_op()), "the uncommitted ops are contiguous");
+    }
+}
+
+/// Queries.
+impl State {
+    pub fn role(&self) -> Role {
+        self.role
+    }
+
+    pub fn is_leader(&self) -> bool {
+        self.role == Role::Leader
+    }
+
+    pub fn is_follower(&self) -> bool {
+        self.role == Role::Follower
+    }
+
+    /// Whether the gate is open.
+    pub fn is_normal(&self) -> bool {
+        self.is_leader() || self.is_follower()
+    }
+
+    /// Whether the replica has joined a view and still has that view's log.
+    pub fn has_log(&self) -> bool {
+        !matches!(self.role, Role::Forming | Role::Recovering | Role::Stopped)
+    }
+
+    /// Whether the state machine includes everything that an earlier incarnation applied.
+    pub fn is_loaded(&self) -> bool {
+        self.load_target.is_some_and(|target| self.applied >= target) && self.role != Role::Recovering
+    }
+
+    pub fn view(&self) -> View {
+        self.view
+    }
+
+    pub fn last_normal_view(&self) -> View {
+        self.last_normal_view
+    }
+
+    pub fn leader(&self) -> ReplicaId {
+        self.leader
+    }
+
+    pub fn leader_of(&self, view: View) -> ReplicaId {
+        leader_of(view, self.founders)
+    }
+
+    /// Whether this replica leads the current view, or will once the view starts.
+    pub fn is_own_view(&self) -> bool {
+        self.leader == self.me
+    }
+
+    pub fn follows(&self, leader: ReplicaId, view: View) -> bool {
+        self.is_follower() && (leader, view) == (self.leader, self.view)
+    }
+
+    pub fn log(&self) -> &Log {
+        &self.log
+    }
+
+    pub fn last_op(&self) -> OpNumber {
+        self.log.last_op()
+    }
+
+    pub fn commit(&self) -> OpNumber {
+        self.commit
+    }
+
+    pub fn applied(&self) -> OpNumber {
+        self.applied
+    }
+
+    /// The last op that this replica may acknowledge (L4).
+    pub fn stored_op(&self) -> OpNumber {
+        self.durable.unwrap_or(self.last_op())
+    }
+
+    pub fn past(&self) -> &Past {
+        &self.past
+    }
+
+    /// Whether the membership can change in the current view.
+    pub fn is_reconfigurable(&self) -> bool {
+        compat::is_reconfigurable(self.view)
+    }
+
+    pub fn applied_voters(&self) -> Electorate {
+        self.applied_voters.unwrap_or_else(|| Electorate::founders(self.founders))
+    }
+
+    /// Whose acknowledgements count for `op`. A change counts as soon as it is in the log, committed or not (M1).
+    pub fn voters_at(&self, op: OpNumber) -> Electorate {
+        self.log.electorate_at(op).unwrap_or_else(|| self.applied_voters())
+    }
+
+    /// The current voters. A replica without a log relies on its stored metadata and on its peers.
+    pub fn voters(&self) -> Electorate {
+        if matches!(self.role, Role::Forming | Role::Recovering) {
+            self.latest_voters()
+        } else {
+            self.voters_at(self.last_op())
+        }
+    }
+
+    fn latest_voters(&self) -> Electorate {
+        let others = [self.past.electorate(), self.reported_voters].into_iter().flatten();
+        others.fold(
+            self.voters_at(self.last_op()),
+            |one, other| if other.since > one.since { other } else { one },
+        )
+    }
+
+    /// Whether a member votes according to the log or, since the log may be old, to a peer.
+    pub fn may_be_voter(&self, member: ReplicaId) -> bool {
+        self.voters().has(member) || self.latest_voters().has(member)
+    }
+
+    /// Whether others may rely on a promise by `member`. Once voters can change, that is true of learners too (M4).
+    pub fn may_have_promised(&self, member: ReplicaId) -> bool {
+        self.is_reconfigurable() || member.index() < self.founders
+    }
+
+    /// Once voters can change, every member takes part, because it may be a voter without knowing it.
+    pub fn takes_part_in_elections(&self) -> bool {
+        self.is_reconfigurable() || self.may_be_voter(self.me)
+    }
+
+    /// The first view from `least` on whose leader is a voter other than `except`.
+    pub fn view_from(&self, least: View, except: Option<ReplicaId>) -> View {
+        let mut views = (0..=MEMBERS_MAX as u64).map(|ahead| View(least.0.saturating_add(ahead)));
+        let is_suitable = |view: &View| {
+            let leader = self.leader_of(*view);
+            Some(leader) != except && (!compat::is_reconfigurable(*view) || self.voters().has(leader))
+        };
+        views.find(is_suitable).unwrap_or(least)
+    }
+
+    pub fn next_view(&self) -> View {
+        self.view_from(self.view.next(), None)
+    }
+}

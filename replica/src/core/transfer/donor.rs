@@ -1,0 +1,374 @@
+//! The sending side of state transfer and of backups.
+//!
+//! A snapshot holds only committed ops, so it is valid for anybody. Another thread encodes it as fast as its reader reads. While
+//! clients write, the donor paces it.
+
+use std::net::SocketAddr;
+use std::num::NonZeroU64;
+use std::ops::Range;
+
+use bytes::Bytes;
+use electrode::types::{OpNumber, ReplicaId};
+
+use super::fetch::SNAPSHOT_WINDOW_BYTES;
+use crate::core::action::Action;
+use crate::core::context::{Context, NEVER};
+use crate::core::log::LogEntry;
+use crate::core::pace::{Meanwhile, PAUSE_NS, Pace};
+use crate::core::peers::Peers;
+use crate::core::service::Service;
+use crate::core::snapshot::SnapshotStream;
+use crate::core::state::State;
+use crate::machine::StateMachine;
+use crate::wire::message::{COPY_HEADER_BYTES, CopyPart, GetCopy};
+use crate::wire::peer::PeerMessage;
+
+/// An unused snapshot is dropped after this time, and a failed one is retried.
+const IDLE_NS: u64 = 10_000_000_000;
+/// How long a slow member takes to restore one MiB.
+const RESTORE_MIB_NS: u64 = 50_000_000;
+/// A member that makes no progress for this long yields to one that waits.
+const STALLED_NS: u64 = 3_000_000_000;
+/// A reader that gets nothing from the encoder for this long is told to wait.
+const KEEPALIVE_NS: u64 = 50_000_000;
+/// How often the encoder is polled.
+const POLL_NS: u64 = 1_000_000;
+/// The smallest portion under load, which gives about 25 MB/s.
+const PORTION_CHUNKS: u64 = 4;
+/// A snapshot is sent this many times as fast as the log grows, because the retained log is limited to the snapshot's size.
+const AHEAD_OF_LOG: u64 = 3;
+/// Batches that are sampled to measure that growth.
+const SAMPLE_BATCHES: usize = 256;
+
+#[derive(Copy, Clone, Debug, PartialEq, Eq)]
+enum Reader {
+    Member(ReplicaId),
+    Client(SocketAddr),
+}
+
+impl Reader {
+    fn member(self) -> Option<ReplicaId> {
+        if let Self::Member(member) = self { Some(member) } else { None }
+    }
+}
+
+#[derive(Debug)]
+struct OutgoingSnapshot {
+    reader: Reader,
+    op: OpNumber,
+    /// The reader needs the log after this op.
+    holds: OpNumber,
+    /// `None` until the encoder has started.
+    stream: Option<SnapshotStream>,
+    /// Bytes that are requested and not sent yet.
+    pending: Range<u64>,
+    send_at: u64,
+    pace: Pace,
+    requested_at: u64,
+    sent_at: u64,
+    /// The last requested offset.
+    offset: u64,
+    /// When the offset last changed, or the reader had to wait for the encoder.
+    advanced_at: u64,
+}
+
+impl OutgoingSnapshot {
+    fn total_bytes(&self) -> Option<u64> {
+        self.stream.as_ref().map(SnapshotStream::total_bytes)
+    }
+
+    fn is_encoded(&self) -> bool {
+        self.stream.as_ref().is_some_and(SnapshotStream::is_written)
+    }
+
+    fn can_send_from(&self, offset: u64) -> bool {
+        self.stream.as_ref().is_none_or(|stream| stream.begin() <= offset)
+    }
+
+    fn needs_keepalive(&self, now: u64) -> bool {
+        self.stream.is_none() || now >= self.sent_at + KEEPALIVE_NS
+    }
+
+    /// A member is silent while it restores the state, and needs the log afterwards.
+    fn expires_at(&self) -> u64 {
+        let restores = self.reader.member().is_some() && self.is_encoded() && self.holds == self.op;
+        self.requested_at
+            + IDLE_NS
+            + (self.total_bytes().filter(|_| restores).unwrap_or(0) >> 20) * RESTORE_MIB_NS
+    }
+}
+
+#[derive(Debug, Default)]
+pub struct Donor {
+    snapshots: Vec<OutgoingSnapshot>,
+    /// No snapshot is encoded before this time, because the last one failed.
+    retry_at: u64,
+    /// The network device spreads the chunks over time, at `bytes_per_s`.
+    device_paces: bool,
+    bytes_per_s: Option<NonZeroU64>,
+}
+
+impl Donor {
+    pub fn deadline(&self) -> u64 {
+        let deadline = |out: &OutgoingSnapshot| {
+            out.expires_at().min(if out.pending.is_empty() { NEVER } else { out.send_at })
+        };
+        self.snapshots.iter().map(deadline).min().unwrap_or(NEVER)
+    }
+
+    pub fn tick(&mut self, ctx: &mut Context, state: &State, peers: &Peers) {
+        self.snapshots.retain(|out| ctx.now < out.expires_at());
+        self.send_chunks(ctx, state, peers);
+    }
+
+    pub fn set_device_paces(&mut self, device_paces: bool) {
+        (self.device_paces, self.bytes_per_s) = (device_paces, None);
+    }
+
+    pub fn bytes_per_s(&self) -> Option<NonZeroU64> {
+        self.bytes_per_s
+    }
+
+    /// The members that fetch a snapshot or the log after it, and the op that each has reached or will reach with the snapshot.
+    pub fn receivers(&self) -> impl Iterator<Item = (ReplicaId, OpNumber)> {
+        self.snapshots.iter().filter_map(|out| Some((out.reader.member()?, out.holds)))
+    }
+
+    /// No receiver needs the log up to this op.
+    pub fn unneeded_upto(&self) -> OpNumber {
+        self.receivers().map(|(_, holds)| holds).min().unwrap_or(OpNumber(u64::MAX))
+    }
+
+    /// Keeps the log within `log_bytes_max`, except for what receivers need. Otherwise a large snapshot would always arrive outdated.
+    pub fn limit_log(
+        &self,
+        ctx: &Context,
+        state: &mut State,
+        peers: &Peers,
+        state_bytes: u64,
+        state_bytes_max: u64,
+    ) {
+        let (limit, size) =
+            (ctx.config.log_bytes_max, |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX));
+        state.compact(self.unneeded_upto(), limit);
+        let Some(acked) = self.receivers().map(|(member, holds)| holds.max(peers.acked(member))).min() else {
+            return;
+        };
+        let snapshot_bytes = self.snapshots.iter().map(|out| out.total_bytes().unwrap_or(state_bytes)).max();
+        let limit = limit.saturating_add(limit.max(snapshot_bytes.map_or(0, size)));
+        state.compact(acked, limit);
+        // Under full load the log outgrows a snapshot, which is encoded with spare CPU. What a receiver still lacks may take as much
+        // memory as the state may.
+        state.compact(state.applied(), limit.max(size(state_bytes_max)));
+    }
+
+    /// Whether the log can give a member the ops after `have`. If not, the member is told to fetch a snapshot.
+    pub fn has_log_after(
+        &mut self,
+        ctx: &mut Context,
+        state: &State,
+        peers: &Peers,
+        to: ReplicaId,
+        have: OpNumber,
+    ) -> bool {
+        if let Some(out) =
+            self.snapshots.iter_mut().find(|out| out.reader == Reader::Member(to) && out.is_encoded())
+        {
+            (out.holds, out.requested_at) = (out.holds.max(have), ctx.now);
+        }
+        let compacted = Some(state.log().first_op()).filter(|first| have.next() < *first);
+        let Some(oldest) = compacted.or_else(|| peers.last_oversized(state, to, have, 1).map(OpNumber::next))
+        else {
+            return true;
+        };
+        ctx.send(to, PeerMessage::StateGone { view: state.view(), oldest });
+        false
+    }
+
+    /// Sends the batches that hold the ops after `after`, up to `upto` or the limit of one response.
+    pub fn send_log(ctx: &mut Context, state: &State, to: ReplicaId, after: OpNumber, upto: OpNumber) {
+        let mut ops = 0;
+        for LogEntry { view: ordered_in, first, last, payload } in
+            state.log().entries_from(after.next()).cloned()
+        {
+            if first > upto || ops >= ctx.config.repair_ops {
+                break;
+            }
+            ops += last.0 - first.0 + 1;
+            ctx.send(to, PeerMessage::NewState { view: state.view(), ordered_in, first, last, payload });
+        }
+    }
+
+    /// A member requests the snapshot of `op` from `offset` on, or else the start of a newer one.
+    pub fn on_get_snapshot(
+        &mut self,
+        ctx: &mut Context,
+        state: &State,
+        peers: &Peers,
+        service: &Service<impl StateMachine>,
+        to: ReplicaId,
+        (op, offset): (OpNumber, u64),
+    ) {
+        // The ops after the snapshot must be in the log and, unless the transfer has begun, fit the member's path.
+        let oversized =
+            if offset == 0 { peers.last_oversized(state, to, OpNumber(0), usize::MAX) } else { None };
+        let oldest = state.log().first_op().max(oversized.unwrap_or_default().next());
+        let is_usable =
+            |out: &OutgoingSnapshot| out.op.next() >= oldest && (op == out.op || out.can_send_from(0));
+        let waits_for = match self.open(ctx, state, service, Reader::Member(to), is_usable) {
+            None => self.may_encode(ctx, state).then_some(state.applied()),
+            Some(index) => {
+                let out = &mut self.snapshots[index];
+                let offset = if op == out.op { offset } else { 0 };
+                if std::mem::replace(&mut out.offset, offset) != offset {
+                    out.advanced_at = ctx.now;
+                }
+                out.pending =
+                    offset..out.total_bytes().unwrap_or(0).min(offset.saturating_add(SNAPSHOT_WINDOW_BYTES));
+                self.send_chunks(ctx, state, peers);
+                self.snapshots[index].needs_keepalive(ctx.now).then_some(self.snapshots[index].op)
+            }
+        };
+        if let Some(op) = waits_for {
+            let (view, bytes) = (state.view(), Bytes::new());
+            ctx.send(to, PeerMessage::SnapshotChunk { view, op, total_bytes: 0, offset: 0, bytes });
+        }
+    }
+
+    /// A client requests a chunk of a backup.
+    pub fn on_get_copy(
+        &mut self,
+        ctx: &mut Context,
+        state: &State,
+        service: &Service<impl StateMachine>,
+        to: SocketAddr,
+        request: GetCopy,
+    ) {
+        let GetCopy { nonce, op, oldest, offset, bytes: room } = request;
+        let room = room.min(ctx.config.payload_bytes_max).saturating_sub(COPY_HEADER_BYTES);
+        let is_usable = |out: &OutgoingSnapshot| {
+            (out.op == op && out.can_send_from(offset)) || (out.op >= oldest && out.can_send_from(0))
+        };
+        if oldest <= state.applied()
+            && let Some(index) = self.open(ctx, state, service, Reader::Client(to), is_usable)
+            && let out = &mut self.snapshots[index]
+            && let Some(stream) = &mut out.stream
+        {
+            let offset = if out.op == op { offset } else { 0 };
+            if let Some(bytes) = stream.portion(offset, room) {
+                out.sent_at = ctx.now;
+                let part =
+                    CopyPart { nonce, op: out.op, total_bytes: stream.total_bytes(), offset, bytes: &bytes };
+                return ctx.send_datagram(to, COPY_HEADER_BYTES + bytes.len(), |out| part.encode(out));
+            }
+            if !out.needs_keepalive(ctx.now) {
+                // The chunk will be ready when the client retries.
+                return;
+            }
+        }
+        let wait = CopyPart { nonce, op: state.applied(), total_bytes: 0, offset: 0, bytes: &[] };
+        ctx.send_datagram(to, COPY_HEADER_BYTES, |out| wait.encode(out));
+    }
+
+    /// Returns the index of the reader's snapshot. Starts one if it has none that is usable, or returns `None` if it has to wait.
+    fn open(
+        &mut self,
+        ctx: &mut Context,
+        state: &State,
+        service: &Service<impl StateMachine>,
+        reader: Reader,
+        is_usable: impl Fn(&OutgoingSnapshot) -> bool,
+    ) -> Option<usize> {
+        let (now, op, voters) = (ctx.now, state.applied(), state.voters());
+        let is_broken = |out: &OutgoingSnapshot| out.stream.as_ref().is_some_and(SnapshotStream::is_broken);
+        self.snapshots.retain(|out| out.reader != reader || (is_usable(out) && !is_broken(out)));
+        if let Some(index) = self.snapshots.iter().position(|out| out.reader == reader) {
+            self.snapshots[index].requested_at = now;
+            return Some(index);
+        }
+        if !self.may_encode(ctx, state) {
+            return None;
+        }
+        // A stalled member yields to any member, and a learner yields to a voter. It starts again later.
+        let yields = |out: &OutgoingSnapshot| {
+            let is_stalled = out.stream.is_some() && now >= out.advanced_at + STALLED_NS;
+            let members = reader.member().zip(out.reader.member());
+            members.is_some_and(|(new, old)| is_stalled || (voters.has(new) && !voters.has(old)))
+        };
+        self.snapshots.retain(|out| out.is_encoded() || !yields(out));
+        // The memory bound allows a copy of the state for one member and one client.
+        if self
+            .snapshots
+            .iter()
+            .any(|out| out.reader.member().is_some() == reader.member().is_some() && !out.is_encoded())
+        {
+            return None;
+        }
+        let mut snapshot = service.snapshot(op);
+        snapshot.in_parts = true;
+        ctx.push(Action::EncodeSnapshot(Box::new(snapshot)));
+        self.snapshots.push(OutgoingSnapshot {
+            reader,
+            op,
+            holds: op,
+            stream: None,
+            pending: 0..0,
+            send_at: 0,
+            pace: Pace::default(),
+            requested_at: now,
+            sent_at: now,
+            offset: 0,
+            advanced_at: now,
+        });
+        Some(self.snapshots.len() - 1)
+    }
+
+    fn send_chunks(&mut self, ctx: &mut Context, state: &State, peers: &Peers) {
+        let (now, view) = (ctx.now, state.view());
+        for out in self.snapshots.iter_mut().filter(|out| !out.pending.is_empty() && now >= out.send_at) {
+            let (Reader::Member(to), Some(stream)) = (out.reader, &mut out.stream) else { continue };
+            let (chunk_bytes, mut end, mut pause_ns) = (peers.chunk_bytes(to) as u64, out.pending.end, 0);
+            self.bytes_per_s = None;
+            if let Some(Meanwhile { after, ns }) = out.pace.look(now, state.commit()) {
+                let sample = state.log().entries_from(after.next()).take(SAMPLE_BATCHES);
+                let growth: u64 = sample.map(|entry| entry.payload.len() as u64).sum();
+                let (least, wanted) = (PORTION_CHUNKS * chunk_bytes, AHEAD_OF_LOG * growth);
+                if self.device_paces {
+                    let rate = |bytes: u64, ns: u64| bytes * 1_000_000_000 / ns.max(1);
+                    self.bytes_per_s = NonZeroU64::new(rate(least, PAUSE_NS).max(rate(wanted, ns)));
+                } else {
+                    end = end.min(out.pending.start + least.max(wanted).next_multiple_of(chunk_bytes));
+                    pause_ns = PAUSE_NS;
+                }
+            }
+            while out.pending.start < end {
+                let (op, offset, total_bytes) = (out.op, out.pending.start, stream.total_bytes());
+                let Some(bytes) = stream.portion(offset, chunk_bytes.min(end - offset) as usize) else {
+                    if offset >= stream.begin() {
+                        out.advanced_at = now;
+                    }
+                    pause_ns = POLL_NS;
+                    break;
+                };
+                (out.pending.start, out.sent_at) = (offset + bytes.len() as u64, now);
+                ctx.send(to, PeerMessage::SnapshotChunk { view, op, total_bytes, offset, bytes });
+            }
+            out.send_at = now + pause_ns;
+        }
+    }
+
+    pub fn may_encode(&self, ctx: &Context, state: &State) -> bool {
+        state.applied() > OpNumber(0) && ctx.now >= self.retry_at
+    }
+
+    pub fn on_stream(&mut self, now: u64, op: OpNumber, stream: SnapshotStream) {
+        if let Some(out) = self.snapshots.iter_mut().find(|out| out.op == op && out.stream.is_none()) {
+            (out.stream, out.advanced_at) = (Some(stream), now);
+        }
+    }
+
+    pub fn on_encoding_failed(&mut self, now: u64) {
+        self.snapshots.retain(|out| out.stream.is_some());
+        self.retry_at = now + IDLE_NS;
+    }
+}

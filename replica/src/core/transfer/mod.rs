@@ -1,0 +1,7 @@
+//! State transfer (VR section 5.2). The receiver pulls bounded portions, so a slow or absent one costs the donor little.
+
+mod donor;
+mod fetch;
+
+pub use donor::Donor;
+pub use fetch::{Chunk, ChunkResult, Download, Fetch, Fetched};

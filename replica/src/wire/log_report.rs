@@ -1,0 +1,76 @@
+//! The reports by which recovering voters compare their logs (D10).
+
+use electrode::abi::MEMBERS_MAX;
+use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
+use serde::{Deserialize, Serialize};
+
+use super::voters::Electorate;
+
+/// Whether a log holds everything that its replica acknowledged.
+#[derive(Copy, Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum LogState {
+    /// It does.
+    Intact,
+    /// Its tail is unreadable. That is usually a write that a power loss interrupted before it was acknowledged.
+    Uncertain,
+    /// Acknowledged entries are missing, or were not yet synced at a power loss.
+    Incomplete,
+}
+
+/// Where a member's log ends.
+#[derive(Copy, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct LogReport {
+    /// Whether it is complete.
+    pub state: LogState,
+    /// The log is a prefix of the log of this view's leader.
+    pub view: View,
+    /// Its last op.
+    pub last_op: OpNumber,
+    /// The voters according to this log.
+    pub voters: Electorate,
+}
+
+/// The logs that members have reported.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Survey([Option<LogReport>; MEMBERS_MAX]);
+
+impl Survey {
+    pub(crate) fn add(&mut self, member: ReplicaId, report: LogReport) {
+        self.0[member.index()] = Some(report);
+    }
+
+    fn reports(&self) -> impl Iterator<Item = (ReplicaId, LogReport)> {
+        (0..).map(ReplicaId).zip(self.0).filter_map(|(member, report)| Some((member, report?)))
+    }
+
+    pub(crate) fn reported(&self) -> ReplicaSet {
+        self.reports().map(|(member, _)| member).collect()
+    }
+
+    pub(crate) fn intact(&self) -> ReplicaSet {
+        self.reports().filter_map(|(member, log)| (log.state == LogState::Intact).then_some(member)).collect()
+    }
+
+    /// The best log of these members. Ties go by ID, so that all members agree.
+    pub(crate) fn best(&self, of: ReplicaSet) -> Option<(ReplicaId, LogReport)> {
+        let reports = self.reports().filter(|(member, _)| of.contains(*member));
+        reports.max_by_key(|(member, log)| (log.view, log.last_op, *member))
+    }
+
+    /// The configurations that a view change may use. They differ while only a non-voter holds the last membership change.
+    fn configurations(&self) -> impl Iterator<Item = Electorate> {
+        let newest = self.best(self.reported()).map(|(_, log)| log.voters);
+        let of_voters = newest.and_then(|newest| self.best(newest.voters())).map(|(_, log)| log.voters);
+        newest.into_iter().chain(of_voters)
+    }
+
+    pub(crate) fn voters(&self) -> ReplicaSet {
+        self.configurations().flat_map(|configuration| configuration.voters().iter()).collect()
+    }
+
+    pub(crate) fn is_quorum(&self, members: ReplicaSet) -> bool {
+        self.configurations().all(|configuration| configuration.is_quorum(members))
+    }
+}

@@ -1,0 +1,59 @@
+//! The set of voters (M1).
+
+use electrode::types::{OpNumber, ReplicaId, ReplicaSet};
+use serde::{Deserialize, Serialize};
+
+/// The voters of a configuration.
+#[derive(Copy, Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Electorate {
+    /// The op that set them; 0 for the founders.
+    pub since: OpNumber,
+    voters: u32,
+}
+
+impl Electorate {
+    /// The voters that op `since` sets.
+    pub fn new(since: OpNumber, voters: ReplicaSet) -> Self {
+        Self { since, voters: voters.mask() }
+    }
+
+    /// The initial voters.
+    pub fn founders(members: usize) -> Self {
+        Self::new(OpNumber(0), ReplicaSet::all(members))
+    }
+
+    /// Their IDs.
+    pub fn voters(self) -> ReplicaSet {
+        ReplicaSet::from_mask(self.voters)
+    }
+
+    /// Whether a member votes.
+    pub fn has(self, member: ReplicaId) -> bool {
+        self.voters().contains(member)
+    }
+
+    /// Their number.
+    pub fn size(self) -> usize {
+        self.voters().len()
+    }
+
+    /// The size of a majority.
+    pub fn quorum(self) -> usize {
+        self.size() / 2 + 1
+    }
+
+    /// How many other voters overlap with every quorum (D4).
+    pub fn recovery_quorum(self) -> usize {
+        self.size() - self.quorum() + 1
+    }
+
+    /// How many of some members are voters.
+    pub fn count(self, members: impl IntoIterator<Item = ReplicaId>) -> usize {
+        members.into_iter().filter(|member| self.has(*member)).count()
+    }
+
+    pub(crate) fn is_quorum(self, members: ReplicaSet) -> bool {
+        self.voters().intersection(members).len() >= self.quorum()
+    }
+}
