@@ -40,7 +40,7 @@ mod sweeper;
 mod tests;
 mod values;
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 pub use adopt::{AdoptArgs, AdoptError};
 pub use backup::{BackupArgs, BackupError};
@@ -102,7 +102,14 @@ enum Program {
 
 /// Parses the arguments of this process, runs the subcommand and returns the exit code.
 pub fn main() -> u8 {
-    match Program::parse() {
+    let matches =
+        Program::command().mut_subcommand("member", member::LaterRequest::augment_subcommands).get_matches();
+    if let Some(member) = matches.subcommand_matches("member")
+        && let Ok(request) = member::LaterRequest::from_arg_matches(member)
+    {
+        return commands::exit_code(request.run(member).map(|()| EXIT_DONE), None);
+    }
+    match Program::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()) {
         Program::Released(command) => commands::run_and_say(*command),
         Program::Recover(args) => commands::exit_code(recover::recover(&args).map(|()| EXIT_DONE), None),
     }

@@ -93,7 +93,7 @@ pub fn run_and_say(command: Command) -> u8 {
 }
 
 /// Prints the error, if there is one, and returns the exit code.
-pub(super) fn exit_code(result: Result<u8, impl std::error::Error>, log: Option<log::LogFormat>) -> u8 {
+pub(super) fn exit_code(result: Result<u8, impl std::fmt::Display>, log: Option<log::LogFormat>) -> u8 {
     match result {
         Ok(EXIT_DONE) if crate::is_output_lost() => {
             eprintln!("error: not all of the output could be written");

@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Args, Subcommand};
+use clap::{ArgMatches, Args, Subcommand};
 use electrode_replica::client::membership::{Change, Member, Membership, MembershipError};
 use electrode_replica::core::status::RoleName;
 use electrode_replica::node::config::{ClusterConfig, ConfigError};
@@ -53,7 +53,7 @@ pub enum MemberRequestArgs {
         #[arg(long = "learner", visible_alias = "no-vote", requires = "address")]
         no_vote: bool,
     },
-    /// Remove replica N from the voters. It remains a learner until it is stopped.
+    /// Remove replica N from the voters. It remains a learner; `member forget` removes it for good.
     Remove {
         /// Replica index.
         #[arg(value_name = "N")]
@@ -82,6 +82,56 @@ pub enum MemberRequestArgs {
     },
     /// Update cluster.toml with the members that were added or moved.
     Save,
+}
+
+// `MemberRequestArgs` is exhaustive and released, so later subcommands are added here.
+#[derive(Debug, Subcommand)]
+pub(super) enum LaterRequest {
+    /// Remove replica N for good. It gets no more traffic, and its ID and address cannot be used again.
+    Forget {
+        /// Replica index.
+        #[arg(value_name = "N")]
+        id: usize,
+    },
+    /// Move the group to the newest protocol version. Older releases can then no longer run in it.
+    Upgrade,
+}
+
+impl LaterRequest {
+    /// `matches` are those of `member`.
+    pub(super) fn run(self, matches: &ArgMatches) -> Result<(), Box<dyn std::error::Error>> {
+        let args = MemberArgs {
+            config: matches.get_one::<PathBuf>("config").expect("it has a default").clone(),
+            dry_run: matches.get_flag("dry_run"),
+            timeout_s: *matches.get_one("timeout_s").expect("it has a default"),
+            netns: matches.get_one("netns").cloned(),
+            request: MemberRequestArgs::List,
+        };
+        let mut operator = Operator::connect(&args)?;
+        match self {
+            Self::Forget { id } => {
+                if operator.members.iter().all(|member| member.protocol_version < Some(3))
+                    && operator.members.iter().any(|member| member.answers)
+                {
+                    return Err("this needs protocol version 3: run `paxos-demo member upgrade` first".into());
+                }
+                let id = operator.known(id)?;
+                let change = operator.group.forget(id);
+                let change = change.map_err(|source| MemberError::Unchanged {
+                    id,
+                    what: "was not removed",
+                    source,
+                })?;
+                operator.say(id, change, "is removed for good");
+                operator.warn_of_few_voters()?;
+            }
+            Self::Upgrade => match operator.group.upgrade()? {
+                Change::Done => println!("The group runs the newest protocol version."),
+                Change::Possible => println!("Dry run: the group can move to the newest protocol version."),
+            },
+        }
+        Ok(())
+    }
 }
 
 fn address(written: &str) -> Result<SocketAddr, &'static str> {
@@ -150,12 +200,7 @@ pub enum MemberError {
 
 /// Does what is asked for, and returns once it is done.
 pub(super) fn run(args: &MemberArgs) -> Result<(), MemberError> {
-    let config = ClusterConfig::load(&args.config)?;
-    reach::enter(args.netns.as_deref(), &args.config, &config)?;
-    let group = Membership::connect(&config)?.timeout(Duration::from_secs(args.timeout_s));
-    let mut group = group.dry_run(args.dry_run).progress(|waits| eprintln!("{waits}"));
-    let members = group.list()?;
-    let mut operator = Operator { args, config, group, members };
+    let mut operator = Operator::connect(args)?;
     match args.request {
         MemberRequestArgs::List => operator.list(),
         MemberRequestArgs::Save => operator.save(),
@@ -181,7 +226,16 @@ struct Operator<'a> {
     members: Vec<Member>,
 }
 
-impl Operator<'_> {
+impl<'a> Operator<'a> {
+    fn connect(args: &'a MemberArgs) -> Result<Self, MemberError> {
+        let config = ClusterConfig::load(&args.config)?;
+        reach::enter(args.netns.as_deref(), &args.config, &config)?;
+        let group = Membership::connect(&config)?.timeout(Duration::from_secs(args.timeout_s));
+        let mut group = group.dry_run(args.dry_run).progress(|waits| eprintln!("{waits}"));
+        let members = group.list()?;
+        Ok(Self { args, config, group, members })
+    }
+
     fn known(&self, id: usize) -> Result<usize, MemberError> {
         let members = self.members.len();
         (id < members).then_some(id).ok_or(MemberError::NoSuchReplica { id, members })
@@ -230,13 +284,19 @@ impl Operator<'_> {
         };
         let change = change.map_err(|source| MemberError::Unchanged { id, what, source })?;
         self.say(id, change, done);
-        if !votes && !self.args.dry_run && self.group.list()?.iter().filter(|member| member.votes).count() < 3
-        {
+        if !votes {
+            self.warn_of_few_voters()?;
+        }
+        Ok(change)
+    }
+
+    fn warn_of_few_voters(&mut self) -> io::Result<()> {
+        if !self.args.dry_run && self.group.list()?.iter().filter(|member| member.votes).count() < 3 {
             eprintln!(
                 "The group now has fewer than three voters: it is unavailable whenever one of them is down."
             );
         }
-        Ok(change)
+        Ok(())
     }
 
     fn say(&self, id: usize, change: Change, what: &str) {
@@ -282,7 +342,10 @@ impl Operator<'_> {
             };
             let place =
                 if config.replicas.get(id) == Some(address) { config.place(id) } else { address.to_string() };
-            println!("replica {id} {place}: {vote}, {state}");
+            match self.members.get(id).is_some_and(|member| member.removed) {
+                true => println!("replica {id} {place}: removed"),
+                false => println!("replica {id} {place}: {vote}, {state}"),
+            }
         }
         if group.members() != config.replicas {
             eprintln!("{} is out of date: update it with `member save`", self.args.config.display());

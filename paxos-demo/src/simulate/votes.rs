@@ -24,6 +24,7 @@ const GROWS_AT_NS: u64 = 100 * MS;
 pub(super) struct Wish {
     member: ReplicaId,
     votes: bool,
+    for_good: bool,
     until: u64,
 }
 
@@ -51,13 +52,13 @@ impl World {
         }
         let now = self.now;
         self.trace.line(now, |line| line.push_str(&format!("r{node} shall vote: {votes}")));
-        self.wish = Some(Wish { member, votes, until: now + PATIENCE_NS });
+        self.wish = Some(Wish { member, votes, for_good: false, until: now + PATIENCE_NS });
     }
 
     /// Requests the removal of a voter until the leader completes or refuses it. Unlike [`Self::wish`], this leaves it to the
     /// leader to judge whether the change is safe.
-    pub(super) fn request_removal(&mut self, node: usize) {
-        self.wish = Some(Wish { member: ReplicaId(node as u8), votes: false, until: u64::MAX });
+    pub(super) fn request_removal(&mut self, node: usize, for_good: bool) {
+        self.wish = Some(Wish { member: ReplicaId(node as u8), votes: false, for_good, until: u64::MAX });
     }
 
     /// Whether it may be open who votes. Then nobody loses more than he gets back: each of two answers may count.
@@ -136,7 +137,11 @@ pub(super) fn bring(driver: &mut Driver, newcomers: &[(ReplicaId, SocketAddr)]) 
 impl Wish {
     /// Asks a replica for the next step. Whether there is nothing more to ask for.
     pub(super) fn ask(self, driver: &mut Driver) -> bool {
-        let change = driver.change_vote(self.member, self.votes, false);
+        let change = match self.for_good {
+            true if driver.upgrade_protocol(false) != VoteChange::Done => return false,
+            true => driver.remove_member(self.member, false),
+            false => driver.change_vote(self.member, self.votes, false),
+        };
         matches!(change, VoteChange::Done | VoteChange::Refused(_))
     }
 }

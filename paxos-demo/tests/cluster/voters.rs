@@ -209,3 +209,56 @@ fn strangers_take_over_on_the_fast_path() {
             .for_each(|founders| strangers_take_over(founders, BackendChoice::Ebpf, Durability::Memory));
     }
 }
+
+/// Counts the datagrams at a removed member's address while the others write, fail over and restart.
+fn removed_member_gets_no_traffic(backend: BackendChoice, durability: Durability) {
+    let mut spec = Spec::new(4).unwrap();
+    (spec.program, spec.backend, spec.durability) = (program(), backend, durability);
+    let mut cluster = start(spec);
+    let (operator, mut client) = (Operator::of(&cluster), cluster.client().unwrap());
+    client.put(b"key", b"before").unwrap();
+    operator.does(&["upgrade"]);
+    operator.does(&["forget", "3", "--dry-run"]);
+    assert_eq!(operator.voters(), [0, 1, 2, 3]);
+    assert_eq!(operator.does(&["forget", "3"]), "Replica 3 is removed for good.\n");
+    wait_for("the removed member to stop", || cluster.has_ended(3).then_some(()));
+    assert!(cluster.log_tail(3).unwrap().contains("removed from the group for good"));
+    assert!(operator.does(&["list"]).ends_with(": removed\n"));
+    assert!(operator.asks(&["add", "3"]).unwrap_err().contains("use a new ID"));
+    wait_for("all members to apply the removal", || {
+        (0..3)
+            .all(|id| cluster.log_tail(id).unwrap().contains("replica 3 was removed for good"))
+            .then_some(())
+    });
+
+    let members = client.group().members().to_vec();
+    let socket =
+        cluster.fabric().unwrap().host(3).run(|| std::net::UdpSocket::bind(members[3])).unwrap().unwrap();
+    let first = wait_for("a leader", || leader(&cluster));
+    cluster.kill(first).unwrap();
+    client.put(b"key", b"during").unwrap();
+    cluster.restart(first).unwrap();
+    wait_for("every log to be compacted", || {
+        client.put(b"key", b"after").unwrap();
+        let statuses = cluster.statuses(Duration::from_millis(200)).unwrap();
+        let is_compacted = |status: &paxos_demo::node::NodeStatus| status.replica.log_first_op.0 > 10;
+        statuses[..3].iter().all(|status| status.as_ref().is_some_and(is_compacted)).then_some(())
+    });
+    socket.set_nonblocking(true).unwrap();
+    while let Ok((_, from)) = socket.recv_from(&mut [0; 64]) {
+        assert!(!members.contains(&from), "{from} still sends to the removed member");
+    }
+
+    let (config, netns) = (operator.config.to_str().unwrap(), operator.netns.to_str().unwrap());
+    let status = run(&["client", "--config", config, "--netns", netns, "status"]);
+    assert!(stdout(&status).ends_with(": removed\n") && stdout(&status).contains("protocol version 3"));
+    assert!(stderr(&status).starts_with("3 of 3, serving"), "{}", stderr(&status));
+}
+
+#[test]
+fn a_removed_member_gets_no_traffic() {
+    if privileged("a_removed_member_gets_no_traffic") {
+        removed_member_gets_no_traffic(BackendChoice::Auto, Durability::Disk);
+        removed_member_gets_no_traffic(BackendChoice::Udp, Durability::Memory);
+    }
+}

@@ -17,6 +17,7 @@ use super::session::{Group, random_id};
 use crate::node::config::ClusterConfig;
 use crate::wire::message::{ChangePlace, ChangeVote, Packet, Standing};
 use crate::wire::place::Places;
+use crate::wire::recovery::{Datagram, Request, Response, Step};
 
 /// Between two questions: the leader makes a step with each.
 const STEP: Duration = Duration::from_millis(10);
@@ -55,6 +56,10 @@ pub struct Member {
     pub votes: bool,
     /// Whether it answered.
     pub answers: bool,
+    /// Whether it was [removed for good](Membership::forget).
+    pub removed: bool,
+    /// The group's [protocol version](Membership::upgrade) according to this member. `None` if it is down or runs a release before 0.1.2.
+    pub protocol_version: Option<u8>,
 }
 
 /// What came of a change.
@@ -136,7 +141,9 @@ impl Membership {
     pub fn list_within(&mut self, patience: Duration) -> io::Result<Vec<Member>> {
         let mut roll = Roll::new(&self.group);
         let mut deadline = Instant::now() + patience;
-        while Instant::now() < deadline && roll.heard.len() < self.group.members().len() {
+        while Instant::now() < deadline
+            && self.group.active().iter().any(|member| !roll.heard.contains_key(&member))
+        {
             let before = roll.heard.len();
             self.round(&mut roll, None, |_| ())?;
             if roll.heard.len() > before {
@@ -176,6 +183,31 @@ impl Membership {
         ChangePlace { nonce, member: id(member)?, to: Some(address), only_tries: self.only_tries }
             .encode(&mut question);
         self.ask(nonce, &question)
+    }
+
+    /// Removes a member for good, after demoting it if it votes. It then gets no traffic and holds back neither log compaction nor
+    /// upgrades. If it still runs, it stops. Its ID and its address cannot be used again.
+    ///
+    /// # Errors
+    /// [`MembershipError::Refused`] if the other voters are no quorum, or if the group needs [`Self::upgrade`] first. Otherwise as for
+    /// [`Self::remove`].
+    pub fn forget(&mut self, member: usize) -> Result<Change, MembershipError> {
+        self.request(Step::Remove { member: id(member)?, dry_run: self.only_tries })
+    }
+
+    /// Moves the group to the newest protocol version. This cannot be undone: older releases can no longer join or open a data
+    /// directory. A new group needs no upgrade.
+    ///
+    /// # Errors
+    /// [`MembershipError::TimedOut`] if a voter or a running learner has an older release, and [`MembershipError::NoLeader`] if the
+    /// leader has.
+    pub fn upgrade(&mut self) -> Result<Change, MembershipError> {
+        self.request(Step::Upgrade { dry_run: self.only_tries })
+    }
+
+    fn request(&mut self, step: Step) -> Result<Change, MembershipError> {
+        let nonce = random_id();
+        self.ask(nonce, &Request::new(nonce, step).encode())
     }
 
     fn change_vote(&mut self, member: usize, votes: bool) -> Result<Change, MembershipError> {
@@ -231,10 +263,10 @@ impl Membership {
         mut hear: impl FnMut(Packet<'_>),
     ) -> io::Result<()> {
         let (mut packet, mut buffer) = (Vec::new(), [0; 2048]);
-        for question in question.into_iter().chain([&roll.question()[..]]) {
+        for question in question.into_iter().chain([&roll.inspection().encode()[..], &roll.question()[..]]) {
             self.group.encode_payload(question, &mut packet);
-            for address in self.group.members() {
-                passing(self.socket.send_to(&packet, address))?;
+            for member in self.group.active().iter() {
+                passing(self.socket.send_to(&packet, self.group.members()[member.index()]))?;
             }
         }
         let end = Instant::now() + STEP;
@@ -243,13 +275,21 @@ impl Membership {
             let Some((length, from)) = passing(self.socket.recv_from(&mut buffer))? else { continue };
             match self.group.parse(&buffer[..length]) {
                 Some(Packet::Roster(roster)) => roll.hear(&roster, from),
-                other => other.into_iter().for_each(&mut hear),
+                Some(other) => hear(other),
+                None => {
+                    response(&buffer[..length]).into_iter().for_each(|response| roll.on_inspected(&response))
+                }
             }
         }
         let addresses: Vec<_> = roll.members().iter().map(|member| member.address).collect();
         self.group.follow(&addresses, &Places::default());
+        self.group.mark_removed(roll.removed);
         Ok(())
     }
+}
+
+fn response(datagram: &[u8]) -> Option<Response> {
+    Response::parse(electrode::wire::parse(datagram).ok()?.1)
 }
 
 fn id(member: usize) -> Result<ReplicaId, MembershipError> {

@@ -41,7 +41,7 @@ impl<M: StateMachine> Replica<M> {
 
     /// Sets the longest payload that travels between this member and the others in one piece.
     pub fn set_reach(&mut self, payload_bytes: usize) {
-        self.peers.set_own_payload_bytes(&mut self.ctx, payload_bytes);
+        self.peers.set_own_payload_bytes(&mut self.ctx, &self.state, payload_bytes);
         self.fit_batches();
     }
 
@@ -81,7 +81,7 @@ impl<M: StateMachine> Replica<M> {
         self.handshake.greet_within(&self.ctx, 0);
         self.fit_batches();
         // The leader promotes a member only when the others know it.
-        others.iter().for_each(|to| self.peers.send_voters(&mut self.ctx, &self.state, to));
+        others.iter().for_each(|to| self.peers.send_info(&mut self.ctx, &self.state, to));
     }
 
     /// Takes the next step to promote or demote a member. `only_tries` makes it a dry run.
@@ -101,6 +101,22 @@ impl<M: StateMachine> Replica<M> {
         self.change(now, only_tries, |planner| planner.set_address(member, from, to))
     }
 
+    /// Takes the next step to remove a member for good. `address` is where it is now.
+    pub(crate) fn remove_member(
+        &mut self,
+        now: u64,
+        member: ReplicaId,
+        address: Option<SocketAddr>,
+        dry_run: bool,
+    ) -> VoteChange {
+        self.change(now, dry_run, |planner| planner.remove(member, address))
+    }
+
+    /// Takes the next step to move the group to the latest protocol version.
+    pub(crate) fn upgrade_protocol(&mut self, now: u64, dry_run: bool) -> VoteChange {
+        self.change(now, dry_run, |planner| planner.upgrade())
+    }
+
     fn change(
         &mut self,
         now: u64,
@@ -115,6 +131,7 @@ impl<M: StateMachine> Replica<M> {
         let (inherited, is_transferring) =
             (self.leader.view_start(state).length, self.leadership_transfer.is_some());
         match plan(Planner { membership, ctx, state, peers, pipeline, inherited, is_transferring, dry_run }) {
+            Ok(Change::Version) => peers.upgrade(ctx, state),
             Ok(Change::Address(place)) => self.prepare_own(&place.bytes()),
             Ok(Change::Voters(voters)) => {
                 self.prepare_own(&voters.mask().to_le_bytes());

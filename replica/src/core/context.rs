@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::net::SocketAddr;
 
 use bytes::BytesMut;
-use electrode::types::ReplicaId;
+use electrode::types::{ReplicaId, ReplicaSet};
 
 use super::action::{Action, Warning};
 use super::arena::Arena;
@@ -26,6 +26,8 @@ pub struct Context {
     pub now: u64,
     /// Unix time; 0 if it is unknown.
     pub wall_clock_ms: u64,
+    /// Members that get no messages (M9).
+    pub removed: ReplicaSet,
     pub counters: Counters,
     pub responses: Tally,
     /// Backs log entries and queued reads.
@@ -37,7 +39,8 @@ pub struct Context {
 impl Context {
     pub fn new(now: u64, config: ReplicaConfig) -> Self {
         let (counters, responses, payloads, datagrams, actions) = Default::default();
-        Self { config, now, wall_clock_ms: 0, counters, responses, payloads, datagrams, actions }
+        let removed = config.past.places.removed().without(config.me);
+        Self { config, now, removed, wall_clock_ms: 0, counters, responses, payloads, datagrams, actions }
     }
 
     /// Time never goes back, whatever the driver's clock does.
@@ -72,7 +75,9 @@ impl Context {
     }
 
     pub fn send(&mut self, to: ReplicaId, message: PeerMessage) {
-        self.push(Action::Send { to, message });
+        if !self.removed.contains(to) {
+            self.push(Action::Send { to, message });
+        }
     }
 
     pub fn broadcast(&mut self, message: &PeerMessage) {

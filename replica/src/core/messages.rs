@@ -7,10 +7,10 @@ use super::membership::Membership;
 use super::peers::Greeting;
 use super::plant::Plant;
 use super::transfer::{Chunk, Donor, Fetch};
-use super::{Context, Departure, Electorate, Intent, Replica, Role};
+use super::{Action, Context, Departure, Intent, Replica, Role};
 use crate::machine::StateMachine;
 use crate::wire::compat;
-use crate::wire::peer::{PeerMessage, ViewStart};
+use crate::wire::peer::{PeerMessage, Refusal, ViewStart};
 
 impl<M: StateMachine> Replica<M> {
     /// A member has sent something that is neither a replay nor reordered.
@@ -21,10 +21,12 @@ impl<M: StateMachine> Replica<M> {
 
     /// A message arrived that is duplicated, reordered or replayed (U9). It counts only if it cannot be outdated.
     pub fn on_old_message(&mut self, now: u64, from: ReplicaId, incarnation: u32, message: PeerMessage) {
-        if message.is_of_its_moment() {
-            self.ctx.ignore()
-        } else {
-            self.on_peer_message(now, from, incarnation, message)
+        match message {
+            PeerMessage::Info(info) => {
+                self.on_peer_message(now, from, incarnation, PeerMessage::Info(info.lasting()))
+            }
+            _ if message.is_of_its_moment() => self.ctx.ignore(),
+            _ => self.on_peer_message(now, from, incarnation, message),
         }
     }
 
@@ -40,6 +42,15 @@ impl<M: StateMachine> Replica<M> {
         {
             return ctx.ignore();
         }
+        if ctx.removed.contains(from) {
+            // The only message that a removed member gets, so that it stops.
+            let refusal = PeerMessage::Refused { incarnation, reason: Refusal::REMOVED };
+            return match message {
+                PeerMessage::Refused { .. } => ctx.ignore(),
+                _ => ctx.push(Action::Send { to: from, message: refusal }),
+            };
+        }
+        let message = compat::modernize(message, ctx.config.members);
         let (own, is_admitted) = (ctx.config.incarnation, peers[from].incarnation() == Some(incarnation));
         let greeting = |config_hash, storage_id, is_welcome| Greeting {
             from,
@@ -85,22 +96,22 @@ impl<M: StateMachine> Replica<M> {
                     );
                 }
             }
-            PeerMessage::Host { .. }
-            | PeerMessage::Reach { .. }
-            | PeerMessage::Vow { .. }
-            | PeerMessage::Trains
-            | PeerMessage::Voters { .. } => {
-                peers.on_info(ctx, state, from, incarnation, &message);
-                if state.is_leader() && matches!(message, PeerMessage::Host { .. }) {
-                    self.time.report_wrong_clocks(ctx, peers, state.voters().voters());
-                }
-                self.fit_batches();
+            PeerMessage::Info(info) => {
+                peers.on_info(ctx, state, from, incarnation, info);
+                self.on_hosts_changed();
             }
             _ if is_admitted => {
                 handshake.observe(message.view(), !matches!(message, PeerMessage::AskStartView { .. }));
                 self.on_admitted_message(from, message);
             }
             _ => ctx.ignore(),
+        }
+    }
+
+    fn on_hosts_changed(&mut self) {
+        if self.state.is_leader() {
+            self.time.report_wrong_clocks(&mut self.ctx, &mut self.peers, self.state.voters().voters());
+            self.fit_batches();
         }
     }
 
@@ -129,13 +140,12 @@ impl<M: StateMachine> Replica<M> {
     fn admit(&mut self, greeting: Greeting) {
         let (from, has_restarted) = (greeting.from, self.peers[greeting.from].is_admitted());
         self.peers.admit(&mut self.ctx, &mut self.state, greeting);
+        self.on_hosts_changed();
         if has_restarted {
             // Its own lease has ended, and it may have forgotten its grant (L12).
             self.on_member_left(from, View(u64::MAX));
             self.lose_lease();
-            self.fit_batches();
         }
-        self.peers.expect(&mut self.ctx, &self.state, from, greeting.incarnation);
         let resumes = self.ctx.planted(Plant::P11) || self.ctx.planted(Plant::A17);
         if has_restarted && !resumes && self.state.follows(from, self.state.view()) {
             // A restarted leader never resumes its view (L11).
@@ -159,13 +169,10 @@ impl<M: StateMachine> Replica<M> {
             }
             PeerMessage::AskFingerprint { op } => self.on_ask_fingerprint(from, op),
             PeerMessage::Places { sum } => Membership::on_gossip(ctx, state, from, sum),
-            PeerMessage::Place(place) => state.learn_addresses(ctx, [&place]),
+            PeerMessage::Place(place) if state.learn_addresses(ctx, [&place]) => self.drop_removed(),
 
             PeerMessage::Suspect { view } => self.on_suspect(from, view),
             PeerMessage::StartViewChange { view } => self.on_start_view_change(from, view),
-            PeerMessage::DoViewChange { view, vote } if !compat::is_reconfigurable(view) => {
-                self.on_do_view_change(from, view, (vote, Electorate::founders(self.ctx.config.members)));
-            }
             PeerMessage::DoViewChangeAmong { view, vote, who } => {
                 self.on_do_view_change(from, view, (vote, who))
             }

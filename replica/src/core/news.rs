@@ -115,6 +115,28 @@ pub enum News {
         /// The last op of the best log.
         last_op: OpNumber,
     },
+    /// The replica has stored a new protocol version (M8).
+    #[error("the group runs protocol version {version}")]
+    Upgraded {
+        /// The version.
+        version: u8,
+    },
+    /// A member runs a release that is too old for the group.
+    #[error(
+        "replica {member} cannot join, because it does not support protocol version {version}: upgrade it"
+    )]
+    Outdated {
+        /// The member.
+        member: ReplicaId,
+        /// The group's version.
+        version: u8,
+    },
+    /// A member gets no more traffic (M9).
+    #[error("replica {member} was removed for good")]
+    Removed {
+        /// The member.
+        member: ReplicaId,
+    },
 }
 
 /// What an event is about, apart from its words.
@@ -151,6 +173,7 @@ impl News {
                 | Self::AwaitsLogs { .. }
                 | Self::AwaitsOperator { .. }
                 | Self::LossAccepted { .. }
+                | Self::Outdated { .. }
         )
     }
 
@@ -165,7 +188,11 @@ impl News {
             Self::ResumesVoting { view: of, op: last } => (view, op) = (Some(of), Some(last)),
             Self::GivesUp { first } => op = Some(first),
             Self::LossAccepted { last_op } => op = Some(last_op),
-            Self::Fetches { .. } | Self::AwaitsLogs { .. } | Self::AwaitsOperator { .. } => {}
+            Self::Fetches { .. }
+            | Self::Upgraded { .. }
+            | Self::AwaitsLogs { .. }
+            | Self::AwaitsOperator { .. } => {}
+            Self::Outdated { member: other, .. } | Self::Removed { member: other } => member = Some(other),
             Self::Back { member: other } | Self::LeftToLeader { member: other, .. } => member = Some(other),
         }
         About { view, member, op, address: None }

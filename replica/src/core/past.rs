@@ -1,5 +1,6 @@
 //! The contents of `past.json`: what a data directory knows about incarnations, the cluster ID and the membership.
 
+use crate::wire::info::Version;
 use crate::wire::log_report::LogState;
 use crate::wire::place::Places;
 use crate::wire::voters::Electorate;
@@ -41,6 +42,9 @@ pub struct Past {
     /// Members whose data directories are refused (D13).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     fenced: Vec<ReplicaId>,
+    /// The group's protocol version, from 3 on (M8). Release 0.1.1 refuses a directory that has it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) protocol_version: Option<Version>,
 }
 
 impl Past {

@@ -113,6 +113,16 @@ impl<M: StateMachine> Replica<M> {
         &self.state.past().places
     }
 
+    /// The other members, except those that were removed for good.
+    pub fn peers(&self) -> ReplicaSet {
+        self.ctx.config.others().difference(self.ctx.removed)
+    }
+
+    /// The group's protocol version, as far as this replica knows.
+    pub fn protocol_version(&self) -> u8 {
+        self.state.version().0
+    }
+
     /// Whether a member was reported as unreachable.
     pub fn is_silent(&self, member: ReplicaId) -> bool {
         self.peers[member].is_unreachable()
@@ -121,7 +131,7 @@ impl<M: StateMachine> Replica<M> {
     /// How many ops another member has not acknowledged to this leader.
     pub fn lag_ops(&self, member: ReplicaId) -> Option<u64> {
         let lag = self.state.last_op().0.saturating_sub(self.peers.acked(member).0);
-        (self.state.is_leader() && member != self.ctx.config.me).then_some(lag)
+        (self.state.is_leader() && self.peers().contains(member)).then_some(lag)
     }
 
     pub(crate) fn confirmed_op(&self, member: ReplicaId) -> OpNumber {
@@ -140,7 +150,7 @@ impl<M: StateMachine> Replica<M> {
         let accepts = |member| !self.peers[member].is_admitted() || self.peers[member].accepts_gso();
         self.state.is_leader()
             && self.ctx.config.batching == Batching::Auto
-            && self.peers.others().iter().all(accepts)
+            && self.peers().iter().all(accepts)
     }
 
     /// The current limit on a Prepare's payload.

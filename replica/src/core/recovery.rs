@@ -128,7 +128,7 @@ impl<M: StateMachine> Replica<M> {
             _ => {
                 if state.is_reconfigurable() {
                     // The member has to know whose responses count.
-                    self.peers.send_voters(ctx, state, from);
+                    self.peers.send_info(ctx, state, from);
                 }
                 let start = state.is_leader().then(|| self.leader.view_start(state));
                 ctx.send(from, PeerMessage::RecoveryResponse { nonce, view: state.view(), start });
@@ -286,7 +286,7 @@ impl<M: StateMachine> Replica<M> {
                 past.set_fenced(past.fenced().iter().chain(members.iter()).collect())
             });
             for member in members.intersection(self.peers.others()).iter() {
-                self.handshake.disconnect(&mut self.ctx, &mut self.peers, member);
+                self.handshake.disconnect(&mut self.ctx, &self.state, &mut self.peers, member);
             }
         }
     }

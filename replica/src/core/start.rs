@@ -107,7 +107,7 @@ impl<M: StateMachine> Replica<M> {
         let state = State::new(&config, views.map(|(view, normal)| (config.past.recovers_in(view), normal)));
         let ctx = Context::new(now, config);
         let mut replica = Self {
-            peers: Peers::new(&ctx),
+            peers: Peers::new(&ctx, views.is_none()),
             handshake: Handshake::new(&ctx, views.is_some()),
             service: Service::of(machines.make(), ctx.config.client_sessions_max),
             leader: Leader::new(&ctx, &state),
@@ -144,6 +144,7 @@ impl<M: StateMachine> Replica<M> {
             replica.restart(memory)?;
         }
         replica.handshake.tick(&mut replica.ctx, &replica.state, &replica.peers);
+        replica.peers.follow_version(&mut replica.ctx, &mut replica.state);
         replica.open_when_formed();
         Ok(replica)
     }

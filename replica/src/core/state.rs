@@ -12,6 +12,7 @@ use super::log::{Log, LogEntry, NotContiguous};
 use super::past::Past;
 use super::plant::Plants;
 use crate::wire::compat::{self, leader_of};
+use crate::wire::info::Version;
 use crate::wire::place::Place;
 use crate::wire::voters::Electorate;
 
@@ -216,12 +217,18 @@ impl State {
         self.reported_voters.take_if(|reported| reported.since > op);
     }
 
-    /// Stores the member addresses that are newer than the known ones (M7).
-    pub fn learn_addresses<'a>(&mut self, ctx: &mut Context, places: impl IntoIterator<Item = &'a Place>) {
-        if self.past.places.learn(places) {
+    /// Stores the member addresses that are newer than the known ones (M7). Returns whether there were any.
+    pub fn learn_addresses<'a>(
+        &mut self,
+        ctx: &mut Context,
+        places: impl IntoIterator<Item = &'a Place>,
+    ) -> bool {
+        let has_changed = self.past.places.learn(places);
+        if has_changed {
             self.update_past(ctx, |_| ());
             ctx.push(Action::FollowPlaces);
         }
+        has_changed
     }
 
     /// Panics if an invariant is broken that relates several fields or needs a scan of the log.
@@ -315,6 +322,11 @@ impl State {
 
     pub fn past(&self) -> &Past {
         &self.past
+    }
+
+    /// The group's protocol version.
+    pub fn version(&self) -> Version {
+        self.past.protocol_version.unwrap_or(compat::version_of(self.view))
     }
 
     /// Whether the membership can change in the current view.

@@ -15,6 +15,7 @@ use super::context::Context;
 use super::peers::Peers;
 use super::plant::Plant;
 use super::state::State;
+use crate::wire::info::Version;
 
 const MS: u64 = 1_000_000;
 /// A clock that is further from the median is reported.
@@ -96,8 +97,10 @@ impl ClusterTime {
         let ([low, high], has_quorum) =
             (origins.map_or([0; 2], |origins| origins.map(shown)), voters.is_quorum(known));
         let quorum_cannot_report = || {
-            let old =
-                peers.responsive(ctx).iter().filter(|member| !peers[*member].supports_reconfiguration());
+            let old = peers
+                .responsive(ctx)
+                .iter()
+                .filter(|member| !peers[*member].supports(Version::RECONFIGURATION));
             voters.is_quorum(old.chain(known.iter()).collect())
         };
         let timeout_ns = if has_quorum {

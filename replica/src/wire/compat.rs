@@ -3,6 +3,7 @@
 use electrode::abi::MEMBERS_MAX;
 use electrode::types::{ReplicaId, View};
 
+use super::info::{PeerInfo, Version};
 use super::peer::{PeerMessage, Vote};
 use super::voters::Electorate;
 
@@ -40,4 +41,41 @@ pub(crate) fn vote_message(view: View, vote: Vote, who: Electorate) -> PeerMessa
     } else {
         PeerMessage::DoViewChange { view, vote }
     }
+}
+
+/// Release 0.1.1 stores no version. The jump in the view number is its only record of version 2.
+pub(crate) fn version_of(view: View) -> Version {
+    if is_reconfigurable(view) { Version::RECONFIGURATION } else { Version::FIRST }
+}
+
+/// The messages that carry `info` to a peer that supports at least `version`. Release 0.1.1 has five in its place. Older releases
+/// drop the messages that they do not know.
+pub(crate) fn info_messages(info: PeerInfo, version: Version) -> impl Iterator<Item = PeerMessage> {
+    let older = [
+        info.host.map(|(unix_ms, state_bytes)| PeerMessage::Host { unix_ms, state_bytes }),
+        info.payload_bytes.map(|payload_bytes| PeerMessage::Reach { payload_bytes }),
+        info.accepts_gso.then_some(PeerMessage::Trains),
+        (info.lease_grant_ns > 0).then_some(PeerMessage::Vow { ns: info.lease_grant_ns }),
+        info.voters.map(|(who, members)| PeerMessage::Voters { who, members }),
+    ];
+    older.into_iter().flatten().filter(move |_| version < Version::REMOVAL).chain([PeerMessage::Info(info)])
+}
+
+/// Translates the message of an older release into its current form.
+pub(crate) fn modernize(message: PeerMessage, founders: usize) -> PeerMessage {
+    let mut info = PeerInfo::default();
+    match message {
+        PeerMessage::Host { unix_ms, state_bytes } => info.host = Some((unix_ms, state_bytes)),
+        PeerMessage::Reach { payload_bytes } => info.payload_bytes = Some(payload_bytes),
+        PeerMessage::Trains => info.accepts_gso = true,
+        PeerMessage::Vow { ns } => info.lease_grant_ns = ns,
+        PeerMessage::Voters { who, members } => {
+            (info.supported, info.voters) = (Version::RECONFIGURATION, Some((who, members)))
+        }
+        PeerMessage::DoViewChange { view, vote } if !is_reconfigurable(view) => {
+            return PeerMessage::DoViewChangeAmong { view, vote, who: Electorate::founders(founders) };
+        }
+        _ => return message,
+    }
+    PeerMessage::Info(info)
 }

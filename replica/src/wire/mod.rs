@@ -4,6 +4,7 @@ pub mod batch;
 pub mod codec;
 pub(crate) mod compat;
 mod fields;
+pub(crate) mod info;
 pub(crate) mod log_report;
 pub mod message;
 pub mod peer;

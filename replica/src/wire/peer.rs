@@ -22,11 +22,8 @@
 //! | Met, Remembers | any, any; back | is a directory as new as it was when its replica was met last? |
 //! | Founding | any, any | are both of the same founding of the group? |
 //! | Fingerprint, AskFingerprint | leader, followers; back | what one became after an op, for the others to compare |
-//! | Host | any, any | when they meet, and follower, leader, as the answer to a Fingerprint: clock and memory |
-//! | Reach | any, any | likewise, and when it changes, of one that less than usual reaches, or that asks for jumbo frames |
-//! | Vow | any, any | as Host: for how long nobody else gets a vote |
-//! | Trains | any, any | as Host: its sender takes several Prepares in one packet |
-//! | Voters | any, any | as Host: who votes, and that its sender knows that this can change |
+//! | Info | any, any | with a Welcome or a vote, in response to a Fingerprint, and when it changes |
+//! | Host, Reach, Vow, Trains, Voters | any, any | the parts of Info, to and from release 0.1.1 |
 //! | Places, Place | any, any | each second, once a member came or moved by the log: how much is known of that, and the rest |
 //!
 //! The sender's index and incarnation travel in the fast path's header and are not repeated here.
@@ -35,6 +32,7 @@ mod plausible;
 mod repeated;
 mod voices;
 
+pub use super::info::PeerInfo;
 use super::log_report::LogReport;
 use super::voters::Electorate;
 use bytes::Bytes;
@@ -282,6 +280,8 @@ pub enum PeerMessage {
         /// The sender's log.
         log: LogReport,
     },
+    /// The sender's protocol versions, limits and capabilities.
+    Info(PeerInfo),
 }
 
 /// What a replica held when it left its last normal view.
@@ -329,11 +329,14 @@ pub enum Refusal {
 impl Refusal {
     /// The operator fenced this member (D13). No process has this incarnation, and older versions stop on it too.
     pub(crate) const FENCED: Self = Self::Restarted { known: u32::MAX };
+    /// The member was removed for good (M9).
+    pub(crate) const REMOVED: Self = Self::Restarted { known: u32::MAX - 1 };
 }
 
 impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            &Self::REMOVED => f.write_str("this replica was removed from the group for good. To use its host again, add it with a new ID and port"),
             &Self::FENCED => f.write_str(
                 "the group was recovered without this replica, whose data directory may hold writes that the group gave up. Move the \
                  directory aside (`paxos-demo backup --data-dir` can still read it) and start with an empty one and --replace",

@@ -4,15 +4,17 @@
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 use electrode::abi::MEMBERS_MAX;
-use electrode::types::{OpNumber, ReplicaId};
+use electrode::types::{OpNumber, ReplicaId, ReplicaSet};
 use serde::{Deserialize, Serialize};
 use zerocopy::byteorder::little_endian::{U16, U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
-use crate::machine::ANSWER_BYTES_MAX;
-
 /// Earlier addresses of a member that are known again: its first one, and the latest.
 const FORMER: usize = 8;
+/// At the end of the earlier addresses, this marks a removed member (M9). They never repeat otherwise. Older clients ignore it.
+const TOMBSTONE: [u32; 2] = [u32::MAX; 2];
+/// The places that fit the smallest reply.
+const PER_REPLY: usize = 17;
 
 /// An address on the wire; one of IPv4 as IPv6 maps it.
 #[derive(Copy, Clone, Default, PartialEq, FromBytes, IntoBytes, Immutable, KnownLayout, Unaligned)]
@@ -85,6 +87,11 @@ impl Place {
         listed == self.address || listed.ip().is_unspecified() || self.former.contains(&mark(listed))
     }
 
+    pub(crate) fn into_tombstone(mut self) -> Self {
+        self.former[FORMER - TOMBSTONE.len()..].copy_from_slice(&TOMBSTONE);
+        self
+    }
+
     fn leave(&mut self, address: SocketAddr) {
         if !self.former.contains(&mark(address)) {
             let at = usize::from(self.former[0] != 0);
@@ -112,7 +119,7 @@ impl Places {
 
     /// As many as every reply holds: the first 17.
     pub fn for_clients(&self) -> Vec<u8> {
-        self.iter().take(ANSWER_BYTES_MAX / Place::BYTES).flat_map(Place::bytes).collect()
+        self.iter().take(PER_REPLY).flat_map(Place::bytes).collect()
     }
 
     /// Whether no member ever came or moved by the log.
@@ -128,6 +135,11 @@ impl Places {
     /// That of one member.
     pub fn get(&self, member: ReplicaId) -> Option<&Place> {
         self.iter().find(|place| place.member == member)
+    }
+
+    /// The members that were removed for good.
+    pub fn removed(&self) -> ReplicaSet {
+        self.iter().filter(|place| place.former.ends_with(&TOMBSTONE)).map(|place| place.member).collect()
     }
 
     /// Grows with everything that is learned.

@@ -1,4 +1,4 @@
-//! The datagrams of [`Membership::recover`](crate::Membership::recover): a tag, a bincode body and zeros up to a fixed length.
+//! Administrative requests since release 0.1.2: a tag, a bincode body and zeros up to a fixed length.
 //! A request is as long as its response, so a forged source address amplifies nothing.
 
 use electrode::types::{OpNumber, ReplicaId};
@@ -7,14 +7,16 @@ use serde::{Deserialize, Serialize};
 
 use super::log_report::LogReport;
 
-const BYTES: usize = 128;
+const BYTES: usize = super::message::CHANGE_VOTE_BYTES;
 
-/// What a member is asked to do before it reports.
+/// The leader answers `Remove` and `Upgrade` like any membership change. Any member answers the others with a [`Response`].
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Step {
     Inspect,
     Fence { members: u32 },
     AcceptLoss { last_op: OpNumber },
+    Remove { member: ReplicaId, dry_run: bool },
+    Upgrade { dry_run: bool },
 }
 
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,6 +41,8 @@ pub(crate) struct Response {
     pub commit: OpNumber,
     pub last_op_time_ms: u64,
     pub fenced: u32,
+    pub removed: u32,
+    pub protocol_version: u8,
 }
 
 pub(crate) trait Datagram: Serialize + DeserializeOwned {
@@ -56,6 +60,12 @@ pub(crate) trait Datagram: Serialize + DeserializeOwned {
         let body = datagram.strip_prefix(&[Self::TAG]).filter(|_| datagram.len() == BYTES)?;
         let (message, length) = bincode::serde::decode_from_slice(body, bincode::config::legacy()).ok()?;
         body[length..].iter().all(|byte| *byte == 0).then_some(message)
+    }
+}
+
+impl Request {
+    pub fn new(nonce: u64, step: Step) -> Self {
+        Self { nonce, seen: Default::default(), step }
     }
 }
 

@@ -189,7 +189,11 @@ impl Teller {
             Command::Tear(node) => world.dead(*node)?.disk.tear(),
             Command::Slow { node, ms } => world.nodes[*node].slower_ns = ms * MS,
             Command::FoundAnew(nodes) => return world.found_anew(nodes),
-            Command::Remove(node) => world.request_removal(*node),
+            Command::Remove(node) => world.request_removal(*node, false),
+            Command::Forget(node) => {
+                world.nodes[*node].fate = Fate::Gone;
+                world.request_removal(*node, true);
+            }
             Command::Stop(node) => {
                 world.nodes[*node].leaves_by = Some(world.now + TIMES.leader_timeout_ns);
                 world.goes_on(*node);

@@ -121,6 +121,8 @@ pub(super) enum Command {
     FoundAnew(Vec<usize>),
     /// An operator asks to remove this voter.
     Remove(usize),
+    /// An operator asks to remove this member for good.
+    Forget(usize),
     /// A planned stop: a leader transfers leadership first.
     Stop(usize),
     Tick(u64),
@@ -262,6 +264,7 @@ impl Words<'_> {
             ["found", "anew", ref nodes @ ..] => {
                 Command::FoundAnew(nodes.iter().map(|node| self.node(node)).collect::<Result<_, _>>()?)
             }
+            ["forget", node] => Command::Forget(self.node(node)?),
             ["remove", node] => Command::Remove(self.node(node)?),
             ["stop", node] => Command::Stop(self.node(node)?),
             ["tick", ms] => Command::Tick(number(ms).ok_or("`tick` takes milliseconds")?),

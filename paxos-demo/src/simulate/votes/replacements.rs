@@ -1,4 +1,5 @@
 //! Long series of replacements under random faults. Each new voter has a fresh index, and each removed voter is switched off.
+//! Every other one is also removed for good.
 
 use std::sync::{Arc, Mutex};
 
@@ -82,16 +83,37 @@ impl Series {
         self.run_until(what, limit_ns, |world| world.clients.answers >= before + 5)
     }
 
-    fn set_voter(&self, node: usize, votes: bool) -> Result<(), String> {
+    /// Returns when they should end.
+    fn start_faults(&self) -> u64 {
         let mut world = lock(&self.shared);
         world.weather = self.faults.clone();
         world.plan_faults();
-        let calm_at = world.now + FAULTS_NS;
-        drop(world);
+        world.now + FAULTS_NS
+    }
+
+    fn set_voter(&self, node: usize, votes: bool) -> Result<(), String> {
+        let calm_at = self.start_faults();
         self.run_until(&format!("the membership change of replica {node}"), STEP_NS, |world| {
             let is_done = world.checker.voters().contains(ReplicaId(node as u8)) == votes;
             if !is_done {
                 world.wish(node);
+            }
+            if world.now >= calm_at {
+                world.weather.calm();
+            }
+            is_done && world.now >= calm_at
+        })
+    }
+
+    /// Removes a member for good under faults, and waits until every voter has cut it off.
+    fn forget(&self, node: usize) -> Result<(), String> {
+        let calm_at = self.start_faults();
+        self.run_until(&format!("the removal of replica {node}"), STEP_NS, |world| {
+            let is_done = world.checker.voters().iter().all(|voter| {
+                matches!(&world.nodes[voter.index()].process, Process::Asleep(driver) if !driver.replica().peers().contains(ReplicaId(node as u8)))
+            });
+            if !is_done {
+                world.request_removal(node, true);
             }
             if world.now >= calm_at {
                 world.weather.calm();
@@ -133,6 +155,9 @@ impl Series {
             let mut world = lock(&self.shared);
             (world.nodes[old].fate, world.nodes[old].dies_in) = (Fate::Gone, Some(0));
             drop(world);
+            if old % 2 == 0 {
+                self.forget(old)?;
+            }
             self.fail_over()?;
         }
         // Every remaining voter leads once, including the one with the last index.

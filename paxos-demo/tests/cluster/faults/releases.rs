@@ -132,7 +132,22 @@ fn upgrade_and_back(durability: Durability, backend: BackendChoice) {
         replace_all(&mut site, program, &recorder);
     }
     assert_few_warnings(&site);
+    upgrade_protocol(&mut site);
     judge(site, recorder);
+}
+
+/// Only the operator ends the possibility of a rollback.
+fn upgrade_protocol(site: &mut Site) {
+    let count = |site: &Site, version| {
+        client(site, &common::program(), &["status"]).matches(&format!("protocol version {version}")).count()
+    };
+    assert_eq!(count(site, 1), site.replicas());
+    let mut upgrade = Command::new(common::program());
+    upgrade.args(["member", "upgrade", "--config"]).arg(site.cluster.config_path());
+    upgrade.arg("--netns").arg(site.cluster.fabric().expect("tests on virtual hosts").host(0).netns().path());
+    assert!(upgrade.status().unwrap().success());
+    common::wait_for("the new version", || (count(site, 3) == site.replicas()).then_some(()));
+    ask_everybody(site, 0);
 }
 
 /// Everything that can happen, to a group that has keys and stays half upgraded. What both releases make of the same ops is

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet};
 
-use super::{Membership, PATIENCE, STEP, passing};
+use super::{Membership, PATIENCE, STEP, passing, response};
 use crate::client::session::random_id;
 use crate::core::{LogReport, Survey};
 use crate::wire::recovery::{Datagram, Request, Response, Step};
@@ -76,7 +76,7 @@ impl Membership {
         let members = self.list()?.len();
         let (mut seen, start) = (Responses::new(), Instant::now());
         let nonce = random_id();
-        while seen.len() < members && start.elapsed() < PATIENCE {
+        while seen.len() < self.group.active().len() && start.elapsed() < PATIENCE {
             self.exchange(nonce, Step::Inspect, &Responses::new(), &mut seen)?;
         }
         let Some(recovery) = plan(&seen, members, without_missing)? else { return Ok(None) };
@@ -112,7 +112,8 @@ impl Membership {
     fn exchange(&self, nonce: u64, step: Step, seen: &Responses, latest: &mut Responses) -> io::Result<()> {
         let (mut packet, mut buffer) = (Vec::new(), [0; 2048]);
         let addresses = self.group.members();
-        for (member, address) in (0..).map(ReplicaId).zip(addresses) {
+        for (member, address) in self.group.active().iter().map(|member| (member, addresses[member.index()]))
+        {
             let seen = seen.get(&member).and_then(|seen| Some((seen.incarnation, seen.log?.last_op)));
             self.group.encode_payload(
                 &Request { nonce, seen: seen.unwrap_or_default(), step }.encode(),
@@ -124,10 +125,8 @@ impl Membership {
         while let Some(left) = end.checked_duration_since(Instant::now()) {
             self.socket.set_read_timeout(Some(left.max(Duration::from_millis(1))))?;
             let Some(length) = passing(self.socket.recv(&mut buffer))? else { continue };
-            let response =
-                electrode::wire::parse(&buffer[..length]).ok().and_then(|(_, body)| Response::parse(body));
             if let Some(response) =
-                response.filter(|r| r.nonce == nonce && r.member.index() < addresses.len())
+                response(&buffer[..length]).filter(|r| r.nonce == nonce && r.member.index() < addresses.len())
             {
                 latest.insert(response.member, response);
             }
@@ -172,7 +171,13 @@ fn plan(
         source,
         last_op,
         last_op_time: (time_ms > 0).then(|| SystemTime::UNIX_EPOCH + Duration::from_millis(time_ms)),
-        fenced: all.difference(reported).iter().chain(missing.iter()).chain(ahead.iter()).collect(),
+        fenced: all
+            .difference(reported)
+            .difference(ReplicaSet::from_mask(responses[&source].removed))
+            .iter()
+            .chain(missing.iter())
+            .chain(ahead.iter())
+            .collect(),
     }))
 }
 
@@ -200,6 +205,8 @@ mod tests {
             commit: OpNumber(commit),
             last_op_time_ms: 0,
             fenced: 0,
+            removed: 0,
+            protocol_version: 3,
         };
         logs.iter().map(response).map(|response| (response.member, response)).collect()
     }

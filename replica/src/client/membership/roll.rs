@@ -8,10 +8,13 @@ use electrode::types::{ReplicaId, ReplicaSet};
 use super::Member;
 use crate::client::session::{Group, random_id};
 use crate::wire::message::{ChangePlace, Roster};
+use crate::wire::recovery::{Request, Response, Step};
 
 pub(super) struct Roll {
     nonce: u64,
     pub heard: BTreeMap<ReplicaId, SocketAddr>,
+    pub removed: ReplicaSet,
+    versions: BTreeMap<ReplicaId, u8>,
     applied: u64,
     voters: ReplicaSet,
     addresses: Vec<SocketAddr>,
@@ -20,7 +23,15 @@ pub(super) struct Roll {
 impl Roll {
     pub fn new(group: &Group) -> Self {
         let (voters, addresses) = (ReplicaSet::all(group.voters()), group.members().to_vec());
-        Self { nonce: random_id(), heard: BTreeMap::new(), applied: 0, voters, addresses }
+        Self {
+            nonce: random_id(),
+            heard: BTreeMap::new(),
+            removed: ReplicaSet::EMPTY,
+            versions: BTreeMap::new(),
+            applied: 0,
+            voters,
+            addresses,
+        }
     }
 
     pub fn question(&self) -> Vec<u8> {
@@ -28,6 +39,18 @@ impl Roll {
         ChangePlace { nonce: self.nonce, member: ReplicaId(0), to: None, only_tries: true }
             .encode(&mut question);
         question
+    }
+
+    /// Asks for what the released member list has no room for.
+    pub fn inspection(&self) -> Request {
+        Request::new(self.nonce, Step::Inspect)
+    }
+
+    pub fn on_inspected(&mut self, response: &Response) {
+        if response.nonce == self.nonce {
+            self.versions.insert(response.member, response.protocol_version);
+            self.removed = ReplicaSet::from_mask(self.removed.mask() | response.removed);
+        }
     }
 
     pub fn hear(&mut self, roster: &Roster<'_>, from: SocketAddr) {
@@ -58,6 +81,8 @@ impl Roll {
                 address: *from.unwrap_or(said),
                 votes: self.voters.contains(id),
                 answers: from.is_some(),
+                removed: self.removed.contains(id),
+                protocol_version: self.versions.get(&id).copied(),
             }
         };
         (0..).map(ReplicaId).zip(&self.addresses).map(member).collect()

@@ -6,7 +6,7 @@
 
 use std::time::Instant;
 
-use electrode::types::View;
+use electrode::types::{ReplicaId, ReplicaSet, View};
 
 use super::{Group, Session, Step};
 use crate::wire::message::{ClientReply, Have, ReplyStatus};
@@ -40,8 +40,8 @@ pub(super) struct Discovery {
     pub due: Instant,
     /// When the request was last sent. Older hints are ignored.
     sent_at: Instant,
-    /// Members that this session's sweep has yet to query. It counts down, because the newest members most likely vote.
-    remaining: usize,
+    /// Members that this session's sweep has yet to query. It starts with the highest ID, because the newest members most likely vote.
+    remaining: ReplicaSet,
     /// The recipient and the datagram, if the next thing to send is a query.
     pub query: Option<(usize, Vec<u8>)>,
 }
@@ -72,7 +72,8 @@ impl<C> Session<C> {
         let is_chosen = self.near.is_some() || group.reads_at().is_some() || self.heard;
         let is_guess = self.writes + self.reads == 1 && !is_chosen && group.members().len() > group.voters();
         let wait = if is_guess { group.retry() / FIRST_WAIT_DIVISOR } else { group.retry() };
-        self.discovery = Some(Discovery { due: now + wait, sent_at: now, remaining: 0, query: None });
+        self.discovery =
+            Some(Discovery { due: now + wait, sent_at: now, remaining: ReplicaSet::EMPTY, query: None });
     }
 
     pub(super) fn query(&self) -> Option<&(usize, Vec<u8>)> {
@@ -90,19 +91,20 @@ impl<C> Session<C> {
             return Step::Wait(self.resend_at());
         };
         let (members, next_at) = (group.members().len(), now + group.retry() / SWEEPS_PER_RETRY);
-        if discovery.remaining == 0 {
+        if discovery.remaining.is_empty() {
             let mut sweeps = group.sweeps();
             if sweeps.next_at.is_some_and(|at| now < at) {
                 discovery.due = next_at;
                 return Step::Wait(self.resend_at());
             }
-            (sweeps.next_at, discovery.remaining) = (Some(next_at), members);
+            (sweeps.next_at, discovery.remaining) = (Some(next_at), group.active());
         }
-        discovery.remaining -= 1;
-        discovery.due = if discovery.remaining == 0 { next_at } else { now };
+        let member = discovery.remaining.iter().last().unwrap_or(ReplicaId(0));
+        discovery.remaining = discovery.remaining.without(member);
+        discovery.due = if discovery.remaining.is_empty() { next_at } else { now };
         let mut datagram = Vec::new();
         group.encode_have(&Have::leader_query(self.id, members), &mut datagram);
-        discovery.query = Some((discovery.remaining, datagram));
+        discovery.query = Some((member.index(), datagram));
         Step::Send
     }
 
@@ -137,6 +139,11 @@ impl<C> Session<C> {
 
     /// The member to try when the current target does not serve the request.
     pub(super) fn next_target(&self, group: &Group) -> usize {
-        self.hinted_leader(group).unwrap_or((self.target + 1) % group.members().len())
+        let next = group
+            .active()
+            .iter()
+            .map(ReplicaId::index)
+            .min_by_key(|member| (*member <= self.target, *member));
+        self.hinted_leader(group).or(next).unwrap_or(0)
     }
 }

@@ -1,6 +1,7 @@
 //! What a client knows of the group, and the datagrams that it speaks.
 
 use std::net::{IpAddr, SocketAddr};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Duration;
 
@@ -39,6 +40,8 @@ pub struct Group {
     /// What all clones ask with.
     key: Arc<RwLock<Option<Key>>>,
     sweeps: Arc<Mutex<Sweeps>>,
+    /// The mask of the members that are known to be removed for good.
+    removed: Arc<AtomicU32>,
 }
 
 /// A command that no replica can take.
@@ -75,6 +78,7 @@ impl Group {
             reads_at: None,
             key: Arc::default(),
             sweeps: Arc::default(),
+            removed: Arc::default(),
         }
     }
 
@@ -147,6 +151,16 @@ impl Group {
         self.members.get()
     }
 
+    /// The members, except those that are known to be removed for good.
+    pub fn active(&self) -> ReplicaSet {
+        ReplicaSet::all(self.members().len())
+            .difference(ReplicaSet::from_mask(self.removed.load(Ordering::Relaxed)))
+    }
+
+    pub(crate) fn mark_removed(&self, members: ReplicaSet) {
+        self.removed.fetch_or(members.mask(), Ordering::Relaxed);
+    }
+
     /// Members that voted when the group began: the first ones.
     pub fn voters(&self) -> usize {
         self.voters
@@ -158,6 +172,7 @@ impl Group {
         listed.clone_into(file);
         log.learn(places.iter());
         self.members.change(&log.locate(file));
+        self.mark_removed(log.removed());
     }
 
     /// The same for what a member says of where the log has put them.
@@ -165,6 +180,7 @@ impl Group {
         let (file, log) = &mut *self.sources.lock().unwrap_or_else(PoisonError::into_inner);
         if Places::parse(said).is_some_and(|places| log.learn(places.iter())) {
             self.members.change(&log.locate(file));
+            self.mark_removed(log.removed());
         }
     }
 

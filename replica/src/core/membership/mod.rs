@@ -1,4 +1,4 @@
-//! Membership changes while the group serves (M2, M3, M7).
+//! Membership changes while the group serves (M2, M3, M7 to M9).
 //!
 //! The operator repeats a request until it is done. Each time, the [`Planner`] says what the leader does next or what it waits for.
 //!
@@ -18,6 +18,7 @@ use super::peers::Peers;
 use super::pipeline::Pipeline;
 use super::plant::Plant;
 use super::state::State;
+use crate::wire::info::Version;
 use crate::wire::peer::PeerMessage;
 use crate::wire::place::Place;
 pub use status::{Obstacle, VoteChange, Waits};
@@ -69,10 +70,11 @@ impl Membership {
     }
 }
 
-/// The op that makes a change.
+/// What the leader does now.
 pub enum Change {
     Voters(ReplicaSet),
     Address(Place),
+    Version,
 }
 
 /// Why the leader orders no op now.
@@ -113,6 +115,9 @@ impl Planner<'_> {
     /// Promotes a learner or demotes a voter.
     pub fn set_vote(mut self, member: ReplicaId, votes: bool) -> Plan {
         refuse_if(!self.peers.contains(member), Obstacle::Unknown(member))?;
+        if votes {
+            self.require_not_removed(member)?;
+        }
         let current = self.state.voters();
         let is_pending = current.since > self.state.commit();
         if current.has(member) == votes {
@@ -153,7 +158,7 @@ impl Planner<'_> {
     pub fn set_address(mut self, member: ReplicaId, from: Option<SocketAddr>, to: SocketAddr) -> Plan {
         let (next, places) = (self.ctx.config.everybody(), &self.state.past().places);
         refuse_if(member.index() > next.min(MEMBERS_MAX - 1), Obstacle::NotNext { member, next })?;
-        wait_if(self.membership.last_move > (self.state.view(), self.state.commit()), Waits::Commit)?;
+        self.require_not_removed(member)?;
         let is_there = |place: &Place| place.address == to && from.is_none_or(|from| place.overrules(from));
         if places.get(member).map_or(self.ctx.config.votes(member) && from == Some(to), is_there) {
             return report(VoteChange::Done);
@@ -171,6 +176,48 @@ impl Planner<'_> {
         self.order_address(places.next(member, self.state.last_op().next(), from, to))
     }
 
+    /// Removes a member for good. A voter is demoted first, and stays reachable until that has committed (M9).
+    pub fn remove(mut self, member: ReplicaId, address: Option<SocketAddr>) -> Plan {
+        let Some(address) = address else { return report(VoteChange::Refused(Obstacle::Unknown(member))) };
+        refuse_if(self.state.version() < Version::REMOVAL, Obstacle::OldVersion(self.state.version().0))?;
+        let voters = self.state.voters();
+        if (voters.has(member) || voters.since > self.state.commit()) && !self.ctx.planted(Plant::V3) {
+            return self.set_vote(member, false);
+        }
+        if self.ctx.removed.contains(member) {
+            return report(VoteChange::Done);
+        }
+        self.require_not_removed(member)?;
+        if self.dry_run {
+            return report(VoteChange::Possible);
+        }
+        let place =
+            self.state.past().places.next(member, self.state.last_op().next(), Some(address), address);
+        self.order_address(place.into_tombstone())
+    }
+
+    /// Moves the group to the latest protocol version (M8). Learners that are down are not waited for, so that they can be removed.
+    pub fn upgrade(mut self) -> Plan {
+        let (me, voters) = (self.ctx.config.me, self.state.voters());
+        if self.state.version() < Version::LATEST {
+            self.require_version(
+                self.responsive().iter().chain(voters.voters().iter()).collect(),
+                Version::LATEST,
+            )?;
+            return if self.dry_run { report(VoteChange::Possible) } else { Ok(Change::Version) };
+        }
+        let pending = self.peers.matching(|peer| !peer.runs(Version::LATEST)).without(me);
+        pending.iter().for_each(|member| self.ctx.send_hello(member));
+        wait_if(!voters.is_quorum(voters.voters().difference(pending)), Waits::Commit)
+            .and(report(VoteChange::Done))
+    }
+
+    /// An address change in flight may be a removal.
+    fn require_not_removed(&self, member: ReplicaId) -> Plan<()> {
+        refuse_if(self.ctx.removed.contains(member), Obstacle::Removed(member))?;
+        wait_if(self.membership.last_move > (self.state.view(), self.state.commit()), Waits::Commit)
+    }
+
     fn order_address(&mut self, place: Place) -> Plan {
         self.require_settled_view()?;
         self.require_command_boundary()?;
@@ -184,12 +231,18 @@ impl Planner<'_> {
 
     /// Every responsive member must understand membership changes (M5).
     fn require_support(&mut self) -> Plan<()> {
-        let mut others = self.responsive().without(self.ctx.config.me).iter();
-        let Some(old) = others.find(|other| !self.peers[*other].supports_reconfiguration()) else {
-            return Ok(());
-        };
+        self.require_version(self.responsive(), self.state.version().max(Version::RECONFIGURATION))
+    }
+
+    fn require_version(&mut self, members: ReplicaSet, version: Version) -> Plan<()> {
+        let mut others = members.without(self.ctx.config.me).iter();
+        let Some(old) = others.find(|other| !self.peers[*other].supports(version)) else { return Ok(()) };
         self.ctx.send_hello(old);
-        report(VoteChange::UnderWay(Waits::Release(old)))
+        report(VoteChange::UnderWay(if self.peers[old].is_admitted() {
+            Waits::Release(old)
+        } else {
+            Waits::Answer(old)
+        }))
     }
 
     fn require_feasible(&mut self, member: ReplicaId, voters: ReplicaSet) -> Plan<()> {

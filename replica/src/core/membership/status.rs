@@ -62,10 +62,10 @@ pub enum Waits {
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Error)]
 pub enum Obstacle {
     /// Nobody has this index.
-    #[error("there is no replica {0}: add it with `member add {0} ADDRESS`")]
+    #[error("there is no replica {0}: add it with its address first")]
     Unknown(ReplicaId),
     /// Another member has an older cluster.toml.
-    #[error("replica {to} does not know replica {member}: announce it with `member add {member} ADDRESS`")]
+    #[error("replica {to} does not know replica {member}: add it with its address first")]
     Stranger {
         /// Who is to vote.
         member: ReplicaId,
@@ -100,4 +100,10 @@ pub enum Obstacle {
     /// Somebody has to vote.
     #[error("replica {0} is the only voter")]
     Last(ReplicaId),
+    /// The ID cannot be used again.
+    #[error("replica {0} was removed for good: use a new ID")]
+    Removed(ReplicaId),
+    /// Older releases do not know the change.
+    #[error("the group runs protocol version {0}, and this needs version 3: upgrade the protocol first")]
+    OldVersion(u8),
 }

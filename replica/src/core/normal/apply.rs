@@ -107,7 +107,14 @@ impl<M: StateMachine> Replica<M> {
 
     pub(in crate::core) fn adopt_applied_membership(&mut self) {
         self.state.set_applied_voters(&mut self.ctx, self.service.electorate());
-        self.state.learn_addresses(&mut self.ctx, self.service.places().iter());
+        if self.state.learn_addresses(&mut self.ctx, self.service.places().iter()) {
+            self.drop_removed();
+        }
+    }
+
+    pub(in crate::core) fn drop_removed(&mut self) {
+        self.peers.drop_removed(&mut self.ctx, &self.state);
+        self.fit_batches();
     }
 
     fn apply_batch(&mut self, batch: &LogEntry) -> Result<(), Fatal> {

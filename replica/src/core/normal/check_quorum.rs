@@ -53,7 +53,7 @@ mod tests {
     /// When replica 0 last heard a quorum, given when it heard each of the others.
     fn heard(others: &[u64]) -> u64 {
         let members = others.len() + 1;
-        let mut peers = Peers::new(&Context::new(0, ReplicaConfig::new(ReplicaId(0), members, 1, 0)));
+        let mut peers = Peers::new(&Context::new(0, ReplicaConfig::new(ReplicaId(0), members, 1, 0)), true);
         peers.activities().skip(1).zip(others).for_each(|(activity, at)| activity.heard_at = *at);
         peers.quorum_heard_at(Electorate::founders(members))
     }

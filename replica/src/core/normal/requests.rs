@@ -10,6 +10,7 @@ use crate::core::read::{Asked, Source};
 use crate::core::sessions::{Caller, Novelty};
 use crate::core::{Replica, Role, Warning};
 use crate::machine::{Changes, StateMachine, Verb};
+use crate::wire::info::Version;
 use crate::wire::message::{ClientReply, ClientRequest, GetCopy, Have, LOCAL, Part, READ, ReplyStatus};
 use crate::wire::place::Place;
 
@@ -145,13 +146,13 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Version 0.1.0 would apply a version-gated write as an error and diverge, so the group first moves to a view that excludes it.
-    /// Members that were never met are not waited for, or a group that started without one could never do so.
+    /// At protocol version 1, every member that was ever met has to support that first.
     fn upgrade_for(&mut self, caller: Caller) {
         let unconfirmed = self
             .peers
-            .matching(|peer| peer.was_met() && !peer.supports_reconfiguration())
+            .matching(|peer| peer.was_met() && !peer.supports(Version::RECONFIGURATION))
             .without(self.ctx.config.me);
-        if !unconfirmed.is_empty() {
+        if self.state.version() < Version::RECONFIGURATION && !unconfirmed.is_empty() {
             unconfirmed.iter().for_each(|member| self.ctx.send_hello(member));
             return self.reject_as_bad(caller);
         }

@@ -3,7 +3,7 @@
 //! ```text
 //!  this replica                                   peer
 //!  Hello ──────────────────────────────────────>
-//!        <────────────────────────────────────── Welcome, which names this incarnation
+//!        <────────────────────────────────────── Info, and a Welcome that names this incarnation
 //!  Founding, if its storage ID is new ─────────> reports its cluster ID (D8)
 //!  Met, if it was met in another incarnation ──> checks its directory for a rollback, replies Remembers (D7, D9)
 //! ```
@@ -23,10 +23,12 @@ use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
 use super::{Peer, Peers};
 use crate::core::action::{Action, Fatal, Warning};
 use crate::core::context::{Context, NEVER};
+use crate::core::news::News;
 use crate::core::past::is_replacement;
 use crate::core::plant::Plant;
 use crate::core::state::{Role, State};
 use crate::wire::compat::{self, QUERIES_MAX};
+use crate::wire::info::Version;
 use crate::wire::peer::{PeerMessage, Refusal};
 
 /// More views than a group can start in days of attempts. A rolled-back replica cannot have promised anything that far ahead.
@@ -54,8 +56,6 @@ pub(super) struct Identity {
     is_reported: bool,
     /// It has reported another cluster ID.
     is_foreign: bool,
-    cluster: Query<u64>,
-    rollback: Query<()>,
 }
 
 impl Identity {
@@ -65,21 +65,21 @@ impl Identity {
 }
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Query<T> {
-    incarnation: u32,
+pub(super) struct Queries {
+    /// Welcomes that arrived without proof that the peer supports the group's version.
+    unversioned: u8,
+    cluster: Query<u64>,
+    rollback: Query<()>,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Query<T> {
     response: Option<T>,
     /// Welcomes that arrived without a response. They show that the peer hears this replica.
     skipped: u8,
 }
 
-impl<T: Default> Query<T> {
-    fn of(&mut self, incarnation: u32) -> &mut Self {
-        if self.incarnation != incarnation {
-            *self = Self { incarnation, ..Self::default() };
-        }
-        self
-    }
-
+impl<T> Query<T> {
     /// Whether the query has to be sent again. A peer that `may_be_silent` is trusted once it has skipped enough of them.
     fn repeat(&mut self, greeting: Greeting, may_be_silent: bool) -> bool {
         let is_open = self.response.is_none() && (self.skipped < QUERIES_MAX || !may_be_silent);
@@ -96,12 +96,14 @@ impl Peer {
 
     /// Whether this incarnation has reported the ID of another cluster.
     pub(super) fn is_foreign(&self, state: &State, incarnation: u32) -> bool {
-        let (query, own) = (&self.identity.cluster, state.past().founding());
-        query.incarnation == incarnation && query.response.is_some_and(|id| id != 0 && own != 0 && id != own)
+        let reports = if incarnation == self.admitted.number { &self.admitted } else { &self.candidate };
+        let own = state.past().founding();
+        reports.number == incarnation
+            && reports.queries.cluster.response.is_some_and(|id| id != 0 && own != 0 && id != own)
     }
 
     fn needs_hello(&self) -> bool {
-        self.incarnation < self.identity.announced.max(1)
+        self.admitted.number < self.identity.announced.max(1)
     }
 }
 
@@ -209,6 +211,11 @@ impl Handshake {
             (Refusal::FENCED, None)
         } else if admitted == Some(incarnation) && !replaces {
             return true;
+        } else if greeting.is_welcome
+            && Some(incarnation) > admitted
+            && !peers.check_version(ctx, state, greeting)
+        {
+            return false;
         } else {
             let has_other_storage =
                 stored != 0 && storage_id != stored && !replaces && !ctx.planted(Plant::A17);
@@ -241,10 +248,10 @@ impl Handshake {
     }
 
     /// Whether the sender may run version 0.1.0, which answers no queries and knows only founders.
-    fn may_be_silent(&self, ctx: &Context, state: &State, peers: &Peers, greeting: Greeting) -> bool {
-        !(self.excludes_first_release || self.group_is_reconfigurable || state.is_reconfigurable())
+    fn may_be_silent(&self, ctx: &Context, state: &State, peers: &mut Peers, greeting: Greeting) -> bool {
+        !(self.excludes_first_release || self.group_is_reconfigurable || state.version() > Version::FIRST)
             && ctx.config.votes(greeting.from)
-            && peers[greeting.from].members.0 != greeting.incarnation
+            && peers[greeting.from].reports(greeting.incarnation).capabilities.supported == Version::FIRST
     }
 
     fn check_cluster_id(
@@ -259,7 +266,7 @@ impl Handshake {
             return true;
         }
         let may_be_silent = self.may_be_silent(ctx, state, peers, greeting);
-        if peers[from].identity.cluster.of(incarnation).repeat(greeting, may_be_silent) {
+        if peers[from].reports(incarnation).queries.cluster.repeat(greeting, may_be_silent) {
             ctx.send(from, PeerMessage::Founding { number: state.past().founding(), answers: 0, asks: true });
             ctx.send_hello(from);
             return false;
@@ -291,7 +298,7 @@ impl Handshake {
             return true;
         }
         let may_be_silent = !replaces && self.may_be_silent(ctx, state, peers, greeting);
-        let is_open = peers[from].identity.rollback.of(incarnation).repeat(greeting, may_be_silent);
+        let is_open = peers[from].reports(incarnation).queries.rollback.repeat(greeting, may_be_silent);
         if is_open {
             let held = peers.acked(from).max(self.stable);
             ctx.send(from, PeerMessage::Met { incarnation, life: last, in_view: state.view(), held });
@@ -310,7 +317,8 @@ impl Handshake {
     ) -> bool {
         let Greeting { from, incarnation, config_hash, .. } = greeting;
         // The info goes first, because a Welcome may be all that a new leader waits for.
-        peers.send_info(ctx, state, from);
+        let version = peers[from].recent_reports(incarnation).map(|reports| reports.capabilities.supported);
+        peers.send_info_as(ctx, state, from, version.unwrap_or_default());
         ctx.send(from, PeerMessage::Welcome { config_hash, incarnation, born: ctx.config.born });
         // A Hello can be replayed, so only the timer returns it more than once.
         if incarnation <= peers[from].identity.announced {
@@ -369,7 +377,7 @@ impl Handshake {
             state.update_past(ctx, |past| past.be_of(id));
             ctx.broadcast(&PeerMessage::Founding { number: id, answers: 0, asks: false });
         }
-        for member in peers.matching(|peer| peer.is_foreign(state, peer.incarnation)).iter() {
+        for member in peers.matching(|peer| peer.is_foreign(state, peer.admitted.number)).iter() {
             self.forget(ctx, state, peers, member);
             state.discard_reported_voters(OpNumber(0));
             peers.mark_foreign(ctx, state, member);
@@ -379,20 +387,21 @@ impl Handshake {
     /// Treats a member as if it had never been met.
     pub fn forget(&mut self, ctx: &mut Context, state: &mut State, peers: &mut Peers, member: ReplicaId) {
         peers.store_identity(ctx, state, member, Some(0), 0);
-        self.disconnect(ctx, peers, member);
+        self.disconnect(ctx, state, peers, member);
     }
 
     /// Ignores a member until it has passed the handshake again.
-    pub fn disconnect(&mut self, ctx: &mut Context, peers: &mut Peers, member: ReplicaId) {
+    pub fn disconnect(&mut self, ctx: &mut Context, state: &State, peers: &mut Peers, member: ReplicaId) {
         self.hello_at = self.hello_at.min(ctx.now + ctx.config.hello_ns);
-        peers[member].incarnation = 0;
-        ctx.push(Action::ExpectIncarnation { peer: member, incarnation: 0 });
+        peers.set_incarnation(ctx, state, member, 0);
     }
 }
 
 impl Peers {
     pub fn unmet_founders(&self, ctx: &Context) -> ReplicaSet {
-        ReplicaSet::all(ctx.config.members).without(self.me).difference(self.matching(Peer::was_met))
+        ReplicaSet::all(ctx.config.members)
+            .without(self.me)
+            .intersection(self.matching(|peer| !peer.was_met()))
     }
 
     /// From now on, only this incarnation of the sender counts.
@@ -406,16 +415,24 @@ impl Peers {
         let may_change = is_replacement(storage_id) || !state.may_have_promised(from);
         let is_new = stored == 0 || (may_change && storage_id != stored);
         self.store_identity(ctx, state, from, is_new.then_some(storage_id), incarnation);
-        if std::mem::replace(&mut self[from].incarnation, incarnation) != 0 {
-            self[from].forget_jumbo(ctx.config.payload_bytes_max);
-        }
+        (self[from].identity.refuses_us, self[from].identity.is_reported) = (false, false);
+        self.set_incarnation(ctx, state, from, incarnation);
+        self.follow_version(ctx, state);
     }
 
-    pub fn expect(&mut self, ctx: &mut Context, state: &State, peer: ReplicaId, incarnation: u32) {
-        ctx.push(Action::ExpectIncarnation { peer, incarnation });
-        if state.is_leader() {
-            self[peer].activity.progress.start(ctx, state.last_op());
+    /// Whether the sender of a Welcome supports the group's stored version (M8). Its info may have been lost, so it is never refused.
+    fn check_version(&mut self, ctx: &mut Context, state: &State, greeting: Greeting) -> bool {
+        let (member, reports) = (greeting.from, self[greeting.from].reports(greeting.incarnation));
+        if Some(reports.capabilities.supported) >= state.past().protocol_version {
+            return true;
         }
+        reports.queries.unversioned = reports.queries.unversioned.saturating_add(1);
+        match reports.queries.unversioned {
+            ..QUERIES_MAX => ctx.send_hello(member),
+            QUERIES_MAX => ctx.report(News::Outdated { member, version: state.version().0 }),
+            _ => {}
+        }
+        false
     }
 
     fn store_identity(
@@ -437,7 +454,8 @@ impl Peers {
 
     /// A cluster ID never changes. The lack of one counts only in a response, because it may be outdated.
     pub fn on_cluster_id(&mut self, from: ReplicaId, incarnation: u32, id: u64, is_response: bool) {
-        let known = &mut self[from].identity.cluster.of(incarnation).response;
+        let Some(reports) = self[from].recent_reports(incarnation) else { return };
+        let known = &mut reports.queries.cluster.response;
         if id != 0 || (is_response && known.is_none()) {
             *known = Some(id);
         }
@@ -451,9 +469,9 @@ impl Peers {
         incarnation: u32,
         last: u32,
     ) {
-        let query = &mut self[from].identity.rollback;
-        if query.incarnation == incarnation && last == state.past().met(from) {
-            query.response = Some(());
+        let candidate = &mut self[from].candidate;
+        if candidate.number == incarnation && last == state.past().met(from) {
+            candidate.queries.rollback.response = Some(());
         } else {
             ctx.ignore();
         }
@@ -469,13 +487,15 @@ impl Peers {
         reason: Refusal,
     ) {
         // The peer may have been restarted to correct its configuration.
-        if incarnation < self[by].incarnation || self[by].is_foreign(state, incarnation) {
+        if incarnation < self[by].admitted.number || self[by].is_foreign(state, incarnation) {
             return ctx.ignore();
         }
         let mine = ctx.config.incarnation;
         if let Refusal::Restarted { known } = reason {
             // Any voter's word is enough, at any time (D6, L11).
-            let is_duplicate = known > mine && reason != Refusal::FENCED && self[by].is_admitted();
+            let is_duplicate = known > mine
+                && ![Refusal::FENCED, Refusal::REMOVED].contains(&reason)
+                && self[by].is_admitted();
             let fatal = if is_duplicate {
                 Fatal::Replaced { by, life: known, mine }
             } else {

@@ -1,4 +1,4 @@
-//! What members report about themselves: clock, memory limit, path MTU, lease grant and capabilities.
+//! What members report about themselves: clock, memory limit, path MTU, lease grant and protocol version.
 //!
 //! A member reports during the handshake, with its vote, and periodically to its leader.
 //!
@@ -6,13 +6,15 @@
 //! the smallest reported payload. Only batches use jumbo frames. Every member can receive them in fragments, so a log that holds
 //! some stays transferable.
 
-use electrode::types::{OpNumber, ReplicaId, ReplicaSet};
+use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
 
-use super::{Peer, Peers};
+use super::{Incarnation, Peer, Peers};
 use crate::core::context::Context;
+use crate::core::news::News;
 use crate::core::state::State;
+use crate::wire::compat;
+use crate::wire::info::{PeerInfo, Version};
 use crate::wire::message::{PEER_MESSAGE_ROOM, TRAVEL_BYTES};
-use crate::wire::peer::PeerMessage;
 
 /// No memory limit is known.
 pub const UNBOUNDED: u64 = u64::MAX;
@@ -27,71 +29,95 @@ pub(super) struct Host {
     payload_bytes: Option<usize>,
 }
 
+/// What is constant for an incarnation, or only grows.
+#[derive(Copy, Clone, Debug, Default)]
+pub(super) struct Capabilities {
+    pub supported: Version,
+    active: Version,
+    was_new: bool,
+    lease_grant_ns: u64,
+    accepts_gso: bool,
+    members: u8,
+}
+
+impl Host {
+    fn set_clock(&mut self, now: u64, unix_ms: u64) {
+        let origin = i64::try_from(unix_ms).unwrap_or(i64::MAX) - (now / 1_000_000) as i64;
+        self.clock_origin = (unix_ms != 0).then_some(origin);
+    }
+}
+
 impl Peer {
     pub fn clock_origin(&self) -> Option<i64> {
-        self.host.clock_origin
+        self.admitted.host.clock_origin
     }
 
     /// Records what the member's clock shows now; 0 if it has none.
     pub fn set_clock(&mut self, now: u64, unix_ms: u64) {
-        let origin = i64::try_from(unix_ms).unwrap_or(i64::MAX) - (now / 1_000_000) as i64;
-        self.host.clock_origin = (unix_ms != 0).then_some(origin);
+        self.admitted.host.set_clock(now, unix_ms);
     }
 
     /// The largest state that the member can hold.
     pub fn state_bytes_max(&self) -> u64 {
-        self.host.state_bytes.unwrap_or(UNBOUNDED)
+        self.admitted.host.state_bytes.unwrap_or(UNBOUNDED)
     }
 
     pub fn set_state_bytes_max(&mut self, bytes: u64) {
-        self.host.state_bytes = Some(bytes);
+        self.admitted.host.state_bytes = Some(bytes);
     }
 
     /// How long the member withholds its vote after hearing the leader (L12).
     pub fn lease_grant_ns(&self) -> u64 {
-        if self.lease_ns.0 == self.incarnation { self.lease_ns.1 } else { 0 }
+        self.admitted.capabilities.lease_grant_ns
     }
 
     /// Whether it accepts several Prepares in one GSO batch (F12).
     pub fn accepts_gso(&self) -> bool {
-        self.gso.0 == self.incarnation
+        self.admitted.capabilities.accepts_gso
     }
 
     /// Whether it knows that `member` exists.
     pub fn knows(&self, member: ReplicaId) -> bool {
-        member.index() < usize::from(self.members.1)
+        member.index() < usize::from(self.admitted.capabilities.members)
     }
 
-    pub fn supports_reconfiguration(&self) -> bool {
-        self.is_admitted() && self.members.0 == self.incarnation
+    pub fn supports(&self, version: Version) -> bool {
+        self.admitted.capabilities.supported >= version
     }
 
-    pub(super) fn forget_jumbo(&mut self, plain: usize) {
-        self.host.payload_bytes.take_if(|bytes| *bytes > plain);
+    /// Whether it has stored that the group runs `version`.
+    pub fn runs(&self, version: Version) -> bool {
+        self.admitted.capabilities.active >= version
     }
 }
 
 impl Peers {
-    pub fn send_info(&self, ctx: &mut Context, state: &State, to: ReplicaId) {
-        let (unix_ms, state_bytes) = (ctx.wall_clock_ms, self[self.me].state_bytes_max());
-        if unix_ms != 0 || state_bytes != UNBOUNDED {
-            ctx.send(to, PeerMessage::Host { unix_ms, state_bytes });
-        }
-        if let Some(bytes) = self[self.me].host.payload_bytes {
-            ctx.send(to, PeerMessage::Reach { payload_bytes: bytes as u32 });
-        }
-        if ctx.config.takes_trains {
-            ctx.send(to, PeerMessage::Trains);
-        }
-        let ns = ctx.config.announced_grant_ns();
-        if ns > 0 {
-            ctx.send(to, PeerMessage::Vow { ns });
-        }
-        self.send_voters(ctx, state, to);
+    fn is_new(&self, state: &State) -> bool {
+        self.started_empty && state.view() == View(0)
     }
 
-    pub fn send_voters(&self, ctx: &mut Context, state: &State, to: ReplicaId) {
-        ctx.send(to, PeerMessage::Voters { who: state.applied_voters(), members: self.records.len() as u8 });
+    pub fn send_info(&self, ctx: &mut Context, state: &State, to: ReplicaId) {
+        self.send_info_as(ctx, state, to, self[to].admitted.capabilities.supported);
+    }
+
+    /// Sends the info in a form that protocol `version` understands.
+    pub(super) fn send_info_as(&self, ctx: &mut Context, state: &State, to: ReplicaId, version: Version) {
+        let own = &self[self.me];
+        let info = PeerInfo {
+            supported: Version::LATEST,
+            active: state.version(),
+            is_new: self.is_new(state),
+            host: Some((ctx.wall_clock_ms, own.state_bytes_max())).filter(|host| *host != (0, UNBOUNDED)),
+            payload_bytes: own.admitted.host.payload_bytes.map(|bytes| bytes as u32),
+            lease_grant_ns: ctx.config.announced_grant_ns(),
+            accepts_gso: ctx.config.takes_trains,
+            voters: Some((state.applied_voters(), self.records.len() as u8)),
+        };
+        compat::info_messages(info, version.max(state.version())).for_each(|message| ctx.send(to, message));
+    }
+
+    pub fn broadcast_info(&self, ctx: &mut Context, state: &State) {
+        self.others().iter().for_each(|to| self.send_info(ctx, state, to));
     }
 
     pub fn on_info(
@@ -100,38 +126,60 @@ impl Peers {
         state: &mut State,
         from: ReplicaId,
         incarnation: u32,
-        message: &PeerMessage,
+        info: PeerInfo,
     ) {
-        fn set<T>(known: &mut (u32, T), incarnation: u32, value: T) {
-            if incarnation >= known.0 {
-                *known = (incarnation, value);
-            }
+        let Some(Incarnation { capabilities: known, host, .. }) = self[from].recent_reports(incarnation)
+        else {
+            return ctx.ignore();
+        };
+        *known = Capabilities {
+            supported: known.supported.max(info.supported),
+            active: known.active.max(info.active),
+            was_new: known.was_new || info.is_new,
+            lease_grant_ns: known.lease_grant_ns.max(info.lease_grant_ns),
+            accepts_gso: known.accepts_gso || info.accepts_gso,
+            members: info.voters.map_or(known.members, |(_, members)| members),
+        };
+        if let Some((unix_ms, state_bytes)) = info.host {
+            host.set_clock(ctx.now, unix_ms);
+            host.state_bytes = Some(state_bytes);
         }
-        let peer = &mut self[from];
-        let is_current = peer.incarnation().is_none_or(|known| known == incarnation);
-        match *message {
-            PeerMessage::Host { unix_ms, state_bytes } if is_current => {
-                peer.set_state_bytes_max(state_bytes);
-                peer.set_clock(ctx.now, unix_ms);
-            }
-            PeerMessage::Reach { payload_bytes } if is_current => {
-                peer.host.payload_bytes = Some(payload_bytes as usize)
-            }
-            PeerMessage::Vow { ns } => set(&mut peer.lease_ns, incarnation, ns),
-            PeerMessage::Trains => set(&mut peer.gso, incarnation, ()),
-            PeerMessage::Voters { who, members } => {
-                set(&mut peer.members, incarnation, members);
-                if !peer.is_foreign(state, incarnation) {
-                    state.report_voters(who);
-                }
-            }
-            _ => ctx.ignore(),
+        host.payload_bytes = info.payload_bytes.map(|bytes| bytes as usize).or(host.payload_bytes);
+        if let Some((voters, _)) = info.voters.filter(|_| !self[from].is_foreign(state, incarnation)) {
+            state.report_voters(voters);
+        }
+        if state.is_leader()
+            && state.version() == Version::LATEST
+            && info.supported >= Version::LATEST
+            && info.active < Version::LATEST
+        {
+            // The sender missed the upgrade.
+            self.send_info(ctx, state, from);
+        }
+        self.follow_version(ctx, state);
+    }
+
+    /// Upgrades if a peer has, or if all members of a new group support it (M8).
+    pub fn follow_version(&self, ctx: &mut Context, state: &mut State) {
+        let others = || self.others().iter().map(|member| &self[member]);
+        let is_new = |peer: &Peer| peer.admitted.capabilities.was_new && peer.supports(Version::LATEST);
+        if others().any(|peer| peer.runs(Version::LATEST)) || (self.is_new(state) && others().all(is_new)) {
+            self.upgrade(ctx, state);
+        }
+    }
+
+    /// Stores and announces the latest protocol version.
+    pub fn upgrade(&self, ctx: &mut Context, state: &mut State) {
+        if state.version() < Version::LATEST {
+            state.update_past(ctx, |past| past.protocol_version = Some(Version::LATEST));
+            ctx.report(News::Upgraded { version: Version::LATEST.0 });
+            self.broadcast_info(ctx, state);
         }
     }
 
     /// Call when a view ends. A member that is down limits the group only until then, and old clock readings may be outdated.
     pub fn forget_hosts(&mut self) {
-        self.others().iter().for_each(|member| self[member].host = Host::default());
+        self.others().iter().for_each(|member| self[member].admitted.host = Host::default());
     }
 
     /// The lowest memory limit among `voters`, and whose it is.
@@ -140,19 +188,19 @@ impl Peers {
     }
 
     /// Sets the longest payload that travels between this replica and its peers in one piece.
-    pub fn set_own_payload_bytes(&mut self, ctx: &mut Context, bytes: usize) {
+    pub fn set_own_payload_bytes(&mut self, ctx: &mut Context, state: &State, bytes: usize) {
         let bytes = bytes.min(self.plain_bytes.max(ctx.config.jumbo_bytes_max));
-        let own = &mut self.records[self.me.index()].host.payload_bytes;
+        let own = &mut self.records[self.me.index()].admitted.host.payload_bytes;
         if own.unwrap_or(self.plain_bytes) != bytes {
             *own = Some(bytes);
-            ctx.broadcast(&PeerMessage::Reach { payload_bytes: bytes as u32 });
+            self.broadcast_info(ctx, state);
         }
     }
 
     fn payload_bytes(&self, peer: &Peer) -> usize {
         // The longest command takes half of the window in full fragments, so half-size ones still fit.
         let least = TRAVEL_BYTES + (self.plain_bytes - TRAVEL_BYTES).div_ceil(2);
-        peer.host.payload_bytes.map_or(self.plain_bytes, |bytes| bytes.max(least))
+        peer.admitted.host.payload_bytes.map_or(self.plain_bytes, |bytes| bytes.max(least))
     }
 
     fn common_payload_bytes(&self) -> usize {

@@ -1,4 +1,7 @@
 //! One record per member, including this replica.
+//!
+//! A record's parts have three lifetimes. Identity and liveness last as long as this replica runs. An [`Incarnation`] lasts until the
+//! member restarts. [`Activity`] lasts until either that or this replica's next role change.
 
 mod handshake;
 mod info;
@@ -9,7 +12,9 @@ use std::ops::{Index, IndexMut};
 
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
 
+use super::action::Action;
 use super::context::{Context, NEVER};
+use super::news::News;
 use super::state::State;
 use crate::wire::peer::{ViewStart, Vote};
 use crate::wire::voters::Electorate;
@@ -19,15 +24,23 @@ pub use progress::{Progress, resend};
 
 #[derive(Clone, Debug)]
 pub struct Peer {
-    /// The incarnation that passed the handshake, or 0.
-    incarnation: u32,
     identity: handshake::Identity,
     liveness: liveness::Liveness,
-    host: info::Host,
-    members: (u32, u8),
-    lease_ns: (u32, u64),
-    gso: (u32, ()),
+    is_removed: bool,
+    /// The incarnation that passed the handshake. Its number is 0 if none has.
+    admitted: Incarnation,
+    /// The incarnation that is in the handshake. Its reports count once it is admitted.
+    candidate: Incarnation,
     pub activity: Activity,
+}
+
+/// What one incarnation of a member has reported.
+#[derive(Clone, Debug, Default)]
+struct Incarnation {
+    number: u32,
+    queries: handshake::Queries,
+    capabilities: info::Capabilities,
+    host: info::Host,
 }
 
 /// What a peer has done since this replica took its current role.
@@ -60,25 +73,44 @@ impl Activity {
 
 impl Peer {
     fn new(ctx: &Context, index: usize) -> Self {
-        Self {
-            incarnation: if index == ctx.config.me.index() { ctx.config.incarnation } else { 0 },
+        let mut peer = Self {
             identity: handshake::Identity::new(ctx.config.met.get(index).copied().unwrap_or(0)),
             liveness: liveness::Liveness::new(ctx.now),
-            host: info::Host::default(),
-            members: (0, 0),
-            lease_ns: (0, 0),
-            gso: (0, ()),
+            is_removed: ctx.removed.iter().any(|member| member.index() == index),
+            admitted: Incarnation::default(),
+            candidate: Incarnation::default(),
             activity: Activity::new(ctx, 0),
+        };
+        if index == ctx.config.me.index() {
+            peer.admitted.number = ctx.config.incarnation;
         }
+        peer
     }
 
     /// The only incarnation whose messages count.
     pub fn incarnation(&self) -> Option<u32> {
-        (self.incarnation != 0).then_some(self.incarnation)
+        self.is_admitted().then_some(self.admitted.number)
     }
 
     pub fn is_admitted(&self) -> bool {
-        self.incarnation != 0
+        self.admitted.number != 0
+    }
+
+    /// The reports of an incarnation. An unknown one becomes the candidate.
+    fn reports(&mut self, number: u32) -> &mut Incarnation {
+        if number == self.admitted.number {
+            return &mut self.admitted;
+        }
+        if number != self.candidate.number {
+            self.candidate = Incarnation { number, ..Incarnation::default() };
+        }
+        &mut self.candidate
+    }
+
+    /// Like [`Self::reports`], but a replayed message does not displace a newer candidate.
+    fn recent_reports(&mut self, number: u32) -> Option<&mut Incarnation> {
+        (number == self.admitted.number || number >= self.admitted.number.max(self.candidate.number))
+            .then(|| self.reports(number))
     }
 }
 
@@ -91,11 +123,14 @@ pub struct Peers {
     /// The payload of a frame that is not a jumbo frame.
     plain_bytes: usize,
     check_liveness_at: u64,
+    /// This incarnation started without stored state.
+    started_empty: bool,
 }
 
 impl Peers {
-    pub fn new(ctx: &Context) -> Self {
+    pub fn new(ctx: &Context, started_empty: bool) -> Self {
         Self {
+            started_empty,
             me: ctx.config.me,
             records: (0..ctx.config.everybody()).map(|index| Peer::new(ctx, index)).collect(),
             unlisted: Peer::new(ctx, usize::MAX),
@@ -108,12 +143,40 @@ impl Peers {
         self.records.push(Peer::new(ctx, self.records.len()));
     }
 
+    /// The only place where a member's incarnation changes. Nothing that the previous one said or did counts afterwards. With 0, no
+    /// incarnation counts until the next handshake.
+    fn set_incarnation(&mut self, ctx: &mut Context, state: &State, member: ReplicaId, incarnation: u32) {
+        let peer = &mut self[member];
+        let next = std::mem::take(peer.reports(incarnation));
+        peer.candidate = std::mem::replace(&mut peer.admitted, next);
+        let activity = Activity::new(ctx, peer.activity.heard_at);
+        let previous = std::mem::replace(&mut peer.activity, activity);
+        if state.is_leader() {
+            peer.activity.progress.inherit(&previous.progress, state.last_op());
+            if incarnation != 0 {
+                peer.activity.progress.start(ctx, state.last_op());
+            }
+        }
+        ctx.push(Action::ExpectIncarnation { peer: member, incarnation });
+    }
+
+    /// Cuts off the members that the log has removed (M9).
+    pub fn drop_removed(&mut self, ctx: &mut Context, state: &State) {
+        ctx.removed = state.past().places.removed().without(self.me);
+        for member in self.others().intersection(ctx.removed).iter() {
+            self.set_incarnation(ctx, state, member, 0);
+            self[member] = Peer::new(ctx, member.index());
+            ctx.report(News::Removed { member });
+        }
+    }
+
+    /// Whether the ID is assigned, even if its member was removed.
     pub fn contains(&self, member: ReplicaId) -> bool {
         member.index() < self.records.len()
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (ReplicaId, &Peer)> {
-        (0..).map(ReplicaId).zip(&self.records)
+        (0..).map(ReplicaId).zip(&self.records).filter(|(_, peer)| !peer.is_removed)
     }
 
     pub fn activities(&mut self) -> impl Iterator<Item = &mut Activity> {
@@ -127,7 +190,7 @@ impl Peers {
 
     /// All members except this replica.
     pub fn others(&self) -> ReplicaSet {
-        ReplicaSet::all(self.records.len()).without(self.me)
+        self.matching(|_| true).without(self.me)
     }
 
     /// Call when the role has changed. A new leader gives every peer a full timeout to respond.

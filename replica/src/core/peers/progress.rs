@@ -51,11 +51,15 @@ impl Progress {
         Self { resend_at: NEVER, repair_at: NEVER, interval_ns, ..Self::default() }
     }
 
+    /// The endpoint keeps a member's highest ack across its incarnations, and rollback detection needs it (D7).
+    pub(super) fn inherit(&mut self, previous: &Self, last_op: OpNumber) {
+        (self.acked, self.stale_upto) =
+            (previous.acked, if previous.is_started { last_op } else { previous.stale_upto });
+    }
+
     /// An incarnation of the follower was admitted.
     pub(super) fn start(&mut self, ctx: &Context, last_op: OpNumber) {
-        if std::mem::replace(&mut self.is_started, true) {
-            self.stale_upto = last_op;
-        }
+        self.is_started = true;
         if last_op > self.acked {
             self.resend_at = self.resend_at.min(ctx.now + ctx.config.resend_ns);
         }

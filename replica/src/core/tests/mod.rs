@@ -12,8 +12,10 @@ mod follower;
 mod formation;
 mod founding;
 mod handover;
+mod hostile;
 mod large;
 mod leader;
+mod network;
 mod observers;
 mod past;
 mod reach;
@@ -26,6 +28,7 @@ mod resend;
 mod resume;
 mod suspicion;
 mod tails;
+mod versions;
 mod view_change;
 mod votes;
 
@@ -80,7 +83,10 @@ fn drain(replica: &mut Replica) -> Vec<Action> {
             action,
             Action::SavePast(_)
                 | Action::Say(_)
-                | Action::Send { message: PeerMessage::Founding { .. } | PeerMessage::Voters { .. }, .. }
+                | Action::Send {
+                    message: PeerMessage::Founding { .. } | PeerMessage::Voters { .. } | PeerMessage::Info(_),
+                    ..
+                }
         )
     };
     std::iter::from_fn(|| replica.next_action()).filter(|action| !aside(action)).collect()

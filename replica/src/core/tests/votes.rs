@@ -301,7 +301,10 @@ fn who_recovers_hears_with_each_answer_whose_answers_count() {
     let actions: Vec<_> = std::iter::from_fn(|| replica.next_action()).collect();
     let said = sent(&actions, 2);
     assert!(
-        matches!(said[..], [PeerMessage::Voters { .. }, PeerMessage::RecoveryResponse { .. }]),
+        matches!(
+            said[..],
+            [PeerMessage::Voters { .. }, PeerMessage::Info(_), PeerMessage::RecoveryResponse { .. }]
+        ),
         "{said:?}"
     );
 }

@@ -18,7 +18,7 @@ impl<M: StateMachine> Driver<M> {
     fn round(&self, first: OpNumber, last: OpNumber, commit: OpNumber) -> Round {
         // M1.
         let electorate = self.replica.electorate_at(last);
-        let voters = electorate.voters().intersection(self.peers);
+        let voters = electorate.voters().intersection(self.replica.config().others());
         Round {
             first,
             last,

@@ -54,7 +54,7 @@ impl<M: StateMachine> Driver<M> {
         for _ in before.len()..members.len() {
             self.replica.add_member(self.endpoint.now_ns());
         }
-        let peers = std::mem::replace(&mut self.peers, self.replica.config().others());
+        let peers = std::mem::replace(&mut self.peers, self.replica.peers());
         self.inbox.ways.doubt(self.peers.difference(peers));
         self.clients.iter().for_each(|clients| clients.follow(&self.listed, self.replica.places()));
         let moved = members.iter().enumerate().filter(|(member, now)| before.get(*member) != Some(now));

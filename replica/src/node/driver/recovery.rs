@@ -22,7 +22,7 @@ impl<M: StateMachine> Driver<M> {
             && request.seen == (self.incarnation, self.replica.log().last_op())
         {
             match request.step {
-                Step::Inspect => {}
+                Step::Inspect | Step::Remove { .. } | Step::Upgrade { .. } => {}
                 Step::Fence { members } => self.replica.fence(ReplicaSet::from_mask(members)),
                 Step::AcceptLoss { last_op } => self.replica.accept_loss(last_op),
             }
@@ -40,6 +40,8 @@ impl<M: StateMachine> Driver<M> {
             commit: replica.commit(),
             last_op_time_ms: replica.last_op_time_ms(),
             fenced: replica.fenced().mask(),
+            removed: replica.places().removed().mask(),
+            protocol_version: replica.protocol_version(),
         };
         Ok(self.endpoint.send_message(from, &response.encode())?)
     }

@@ -8,7 +8,7 @@ use super::{Driver, DriverError};
 use crate::core::VoteChange;
 use crate::machine::StateMachine;
 use crate::wire::message::{ChangePlace, ChangeVote, Roster, Standing, VoteAnswer};
-use crate::wire::recovery;
+use crate::wire::recovery::{self, Step};
 
 const ELSEWHERE: &str = "membership changes must come from the host of a replica (with `paxos-demo cluster`, pass a replica's \
      `netns` from the ready file as --netns)";
@@ -47,6 +47,14 @@ impl<M: StateMachine> Driver<M> {
                     self.tell_roster(by, nonce)?;
                     continue;
                 }
+                Wish::Recovery(recovery::Request {
+                    nonce, step: Step::Remove { member, dry_run }, ..
+                }) if self.replica.is_leading() => (nonce, may.map(|()| self.remove_member(member, dry_run))),
+                Wish::Recovery(recovery::Request { nonce, step: Step::Upgrade { dry_run }, .. })
+                    if self.replica.is_leading() =>
+                {
+                    (nonce, may.map(|()| self.upgrade_protocol(dry_run)))
+                }
                 Wish::Recovery(request) => {
                     self.on_recovery_request(by, request, may.is_ok())?;
                     continue;
@@ -56,7 +64,8 @@ impl<M: StateMachine> Driver<M> {
                 Wish::Place(ChangePlace { nonce, member, to: Some(to), only_tries }) => {
                     // Who asked on the host that the member has left hears that it is done.
                     let is_done = self.replica.places().get(member).is_some_and(|place| place.address == to)
-                        && self.endpoint.members().get(member.index()) == Some(&to);
+                        && self.endpoint.members().get(member.index()) == Some(&to)
+                        && !self.replica.places().removed().contains(member);
                     let may = may.and_then(|()| check_place(self.endpoint.members(), member, to));
                     (
                         nonce,
@@ -90,6 +99,19 @@ impl<M: StateMachine> Driver<M> {
     pub fn change_vote(&mut self, member: ReplicaId, votes: bool, only_tries: bool) -> VoteChange {
         self.count_acks();
         self.replica.change_vote(self.endpoint.now_ns(), member, votes, only_tries)
+    }
+
+    /// Takes the next step to remove a member for good.
+    pub fn remove_member(&mut self, member: ReplicaId, dry_run: bool) -> VoteChange {
+        self.count_acks();
+        let address = self.endpoint.members().get(member.index()).copied();
+        self.replica.remove_member(self.endpoint.now_ns(), member, address, dry_run)
+    }
+
+    /// Takes the next step to move the group to the latest protocol version.
+    pub fn upgrade_protocol(&mut self, dry_run: bool) -> VoteChange {
+        self.count_acks();
+        self.replica.upgrade_protocol(self.endpoint.now_ns(), dry_run)
     }
 
     fn tell_roster(&mut self, to: SocketAddr, nonce: u64) -> Result<(), DriverError> {

@@ -56,6 +56,7 @@ impl PeerMessage {
             | Self::Founding { .. } => true,
             Self::Place(place) => ops(&place.since) && place.member.index() < electrode::abi::MEMBERS_MAX,
             Self::LogReport { log, .. } => views(&log.view) && ops(&log.last_op) && ops(&log.voters.since),
+            Self::Info(info) => info.voters.is_none_or(|(who, _)| ops(&who.since)),
             Self::Voters { who, .. } => ops(&who.since),
             Self::Met { in_view, held, .. } => views(in_view) && ops(held),
             Self::Suspect { view }

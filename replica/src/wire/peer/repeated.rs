@@ -24,6 +24,7 @@ impl PeerMessage {
             | Self::GetState { .. }
             | Self::GetSnapshot { .. }
             | Self::AskFingerprint { .. }
+            | Self::Info(_)
             | Self::Host { .. }
             | Self::Reach { .. }
             | Self::Vow { .. }

@@ -1,0 +1,71 @@
+//! No peer message may trip an assertion, whatever its numbers say. Stopping with an error is allowed.
+
+use fastrand::Rng;
+
+use super::network::Network;
+use super::*;
+use crate::wire::peer::{ViewStart, Vote};
+
+/// A message whose numbers are close enough to the replica's own to get past its checks.
+fn forge(rng: &mut Rng, replica: &Replica) -> PeerMessage {
+    let base = if rng.u8(..30) == 0 { CHANGEABLE } else { replica.view() };
+    let [view, other] = [[1, 1, 1, 2, 0], [0, 0, 1, 2, 3]]
+        .map(|steps| View((base.0 + steps[rng.usize(..5)]).saturating_sub(1)));
+    let [a, b, c] = [(); 3].map(|()| op((replica.log().last_op().0 + rng.u64(..8)).saturating_sub(4)));
+    let (nonce, incarnation) = (replica.recovery.nonce(), replica.config().incarnation);
+    let start = ViewStart { origin: other, length: a, last_op: b, commit: c };
+    let who = Electorate::new(a, ReplicaSet::from_mask(rng.u32(..64)));
+    let (mask, write) = (who.voters().mask().to_le_bytes(), set("v"));
+    let command = if rng.u8(..8) == 0 { (0, 0, &mask[..]) } else { (9, 1, &write[..]) };
+    let bytes = service::Service::<Store>::new(8).snapshot(a).encode();
+    match rng.u8(..24) {
+        0 => PeerMessage::NeedPrepares { view, have: a, upto: b },
+        1 => PeerMessage::Stable { view, op: a },
+        2 => PeerMessage::Suspect { view },
+        3 => PeerMessage::StartViewChange { view },
+        4 | 5 => PeerMessage::DoViewChangeAmong {
+            view,
+            vote: Vote { last_normal_view: other, last_op: a, commit: b },
+            who,
+        },
+        6 | 7 => PeerMessage::StartView { view, start },
+        8 => PeerMessage::Recovery { nonce, view },
+        9 | 10 => PeerMessage::RecoveryResponse { nonce, view, start: Some(start) },
+        11 => PeerMessage::GetState { view, after: a, upto: b },
+        12..=14 => {
+            let payload = payload(&vec![command; b.0.saturating_sub(a.0) as usize + 1]);
+            PeerMessage::NewState { view, ordered_in: other, first: a, last: b, payload }
+        }
+        15 => PeerMessage::StateGone { view, oldest: a },
+        16 => PeerMessage::GetSnapshot { op: a, offset: rng.u64(..) >> rng.u8(..64) },
+        17 => PeerMessage::SnapshotChunk { view, op: a, total_bytes: bytes.len() as u64, offset: 0, bytes },
+        18 => PeerMessage::Fingerprint { op: a, fingerprint: 1, oldest: b },
+        19 => PeerMessage::Voters { who, members: rng.u8(..) },
+        20 => PeerMessage::Reach { payload_bytes: rng.u32(..) >> rng.u8(..32) },
+        21 if rng.u8(..4) == 0 => PeerMessage::Met { incarnation, life: 1, in_view: view, held: a },
+        22 if rng.u8(..8) == 0 => {
+            PeerMessage::Place(replica.places().next(id(rng.u8(..6)), a, None, address(1)).into_tombstone())
+        }
+        _ => PeerMessage::Host { unix_ms: rng.u64(..) >> rng.u8(..64), state_bytes: u64::MAX },
+    }
+}
+
+#[test]
+fn forged_messages_trip_no_assertion() {
+    let mut roles = std::collections::HashSet::new();
+    for seed in 0..electrode_testkit::by_tier(300, 10_000) {
+        let (mut rng, mut network) = (Rng::with_seed(seed), Network::new(3, 1));
+        for round in 1..60 {
+            network.run(rng.u64(..25));
+            let replica = &mut network.replicas[rng.usize(..4)];
+            (0..3).for_each(|client| ask(replica, network.now, 3 * round + client, 1, &set("v")));
+            for _ in 0..rng.u8(..12) {
+                let from = if rng.bool() { replica.leader().0 } else { rng.u8(..4) };
+                replica.on_peer_message(network.now, id(from), life(from), forge(&mut rng, replica));
+                replica.check_invariants();
+                roles.insert(replica.role());
+            }
+        }
+    }
+    assert_eq!(roles.len(), 6, "only {roles:?} were reached");
+}

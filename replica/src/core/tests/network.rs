@@ -1,0 +1,105 @@
+//! A group on a perfect network, with the least fast path that commits.
+
+use super::*;
+
+pub struct Network {
+    pub replicas: Vec<Replica>,
+    pub down: ReplicaSet,
+    /// These members appear to run release 0.1.1: they neither send nor receive an Info.
+    pub old: ReplicaSet,
+    pub now: u64,
+    /// Every action, with the member that emitted it.
+    pub history: Vec<(ReplicaId, Action)>,
+}
+
+impl Network {
+    pub fn new(voters: usize, learners: usize) -> Self {
+        let config = |me| ReplicaConfig { observers: learners, durable: true, ..config(me as u8, voters) };
+        let replicas = (0..voters + learners).map(|me| Replica::new(0, config(me)).unwrap()).collect();
+        Self { replicas, down: ReplicaSet::EMPTY, old: ReplicaSet::EMPTY, now: 0, history: Vec::new() }
+    }
+
+    fn running(&self) -> ReplicaSet {
+        ReplicaSet::all(self.replicas.len()).difference(self.down)
+    }
+
+    pub fn leader(&mut self) -> &mut Replica {
+        let leader = self.running().iter().find(|id| self.replicas[id.index()].is_leading());
+        &mut self.replicas[leader.expect("a leader").index()]
+    }
+
+    /// Restarts a member with everything that it has stored.
+    pub fn restart(&mut self, member: u8) {
+        let old = &self.replicas[usize::from(member)];
+        let (mut past, incarnation) = (old.state.past().clone(), old.config().incarnation + 100);
+        past.begin_life(old.config().incarnation, incarnation);
+        let met = (0..self.replicas.len() as u8).map(life).collect();
+        let config = ReplicaConfig { past, met, incarnation, ..old.config().clone() };
+        let snapshot =
+            (old.applied() > op(0)).then(|| (old.applied(), old.service().snapshot(old.applied()).encode()));
+        let log = old.log().entries_from(op(1)).cloned().collect();
+        let memory =
+            Memory::Log { view: old.view(), last_normal_view: old.state.last_normal_view(), snapshot, log };
+        self.replicas[usize::from(member)] = Replica::start(self.now, config, memory).unwrap();
+    }
+
+    pub fn run(&mut self, ms: u64) {
+        for _ in 0..ms / 5 {
+            self.now += 5 * MS;
+            for member in self.running().iter() {
+                self.replicas[member.index()].on_tick(self.now);
+                while let Some(action) = self.replicas[member.index()].next_action() {
+                    self.execute(member, &action);
+                    self.history.push((member, action));
+                }
+                self.replicas[member.index()].check_invariants();
+            }
+        }
+    }
+
+    fn execute(&mut self, from: ReplicaId, action: &Action) {
+        let (now, running) = (self.now, self.running());
+        let replica = &mut self.replicas[from.index()];
+        let incarnation = replica.config().incarnation;
+        match action {
+            Action::Freeze => replica.on_frozen(now, 0),
+            Action::LogAppend(entry) => replica.on_durable(now, entry.last),
+            Action::EncodeSnapshot(snapshot) => replica.on_snapshot(now, snapshot.op, snapshot.encode()),
+            Action::Send { to, message: PeerMessage::Info(_) }
+                if self.old.contains(from) || self.old.contains(*to) => {}
+            Action::Send { to, message } if running.contains(*to) => {
+                self.replicas[to.index()].on_member_heard(now, from, incarnation);
+                self.replicas[to.index()].on_peer_message(now, from, incarnation, message.clone());
+            }
+            Action::Prepare { .. } | Action::Resend { .. } | Action::CommitNotice { .. } => {
+                self.replicate(from)
+            }
+            _ => {}
+        }
+    }
+
+    /// Gives each follower the leader's log, and counts the acks.
+    fn replicate(&mut self, from: ReplicaId) {
+        let (now, mut acks) = (self.now, ReplicaSet::EMPTY.with(from));
+        for to in self.replicas[from.index()].peers().intersection(self.running()).iter() {
+            let [leader, follower] = self.replicas.get_disjoint_mut([from.index(), to.index()]).unwrap();
+            let (view, commit) = (leader.view(), leader.commit());
+            follower.on_newer_view(now, view);
+            if follower.state.follows(from, view) {
+                follower.on_leader_heard(now);
+                while let Some(entry) =
+                    leader.log().get(follower.log().last_op().next()).filter(|_| follower.is_led())
+                {
+                    follower.on_logged(now, view, entry.first, entry.last, commit, &entry.payload);
+                }
+                follower.on_commit(view, commit);
+                leader.on_acked(to, follower.log().last_op());
+                acks = if follower.log().last_op() == leader.log().last_op() { acks.with(to) } else { acks };
+            }
+        }
+        let leader = &mut self.replicas[from.index()];
+        if leader.electorate().is_quorum(acks) {
+            leader.on_quorum(now, leader.log().last_op());
+        }
+    }
+}

@@ -1,0 +1,183 @@
+//! Protocol versions (M8) and the permanent removal of members (M9).
+
+use super::network::Network;
+use super::*;
+
+fn members(ids: &[u8]) -> ReplicaSet {
+    ids.iter().copied().map(id).collect()
+}
+
+fn started(learners: usize, old: &[u8]) -> Network {
+    let mut network = Network { old: members(old), ..Network::new(3, learners) };
+    network.run(500);
+    network
+}
+
+impl Network {
+    fn versions(&self) -> Vec<u8> {
+        self.replicas.iter().map(Replica::protocol_version).collect()
+    }
+
+    /// Repeats an operator's request while it is under way, for up to two seconds.
+    fn request(&mut self, request: impl Fn(&mut Replica, u64) -> VoteChange) -> VoteChange {
+        let end = self.now + 2000 * MS;
+        loop {
+            let now = self.now;
+            let status = request(self.leader(), now);
+            self.run(100);
+            if now >= end || !matches!(status, VoteChange::UnderWay(_)) {
+                return status;
+            }
+        }
+    }
+
+    fn upgrade(&mut self, dry_run: bool) -> VoteChange {
+        self.request(|leader, now| leader.upgrade_protocol(now, dry_run))
+    }
+
+    fn remove(&mut self, member: u8) -> VoteChange {
+        self.request(|leader, now| leader.remove_member(now, id(member), Some(address(member.into())), false))
+    }
+
+    /// Sends a write, and once more if it is redirected. Returns the last status.
+    fn write(&mut self, command: &[u8]) -> ReplyStatus {
+        let (now, start) = (self.now, self.history.len());
+        ask(self.leader(), now, now, 1, command);
+        self.run(200);
+        let actions: Vec<_> = self.history[start..].iter().map(|(_, action)| action.clone()).collect();
+        match replies(&actions)[0].1 {
+            ReplyStatus::NotLeader => self.write(command),
+            status => status,
+        }
+    }
+}
+
+fn gated_write() -> Vec<u8> {
+    let mut bytes = Vec::new();
+    Command::SetAnew { key: b"k", value: b"v" }.encode(&mut bytes).unwrap();
+    bytes
+}
+
+#[test]
+fn a_new_group_takes_gated_writes_with_one_member_down_and_the_others_restarted() {
+    for (old, version, status) in [(&[][..], 3, ReplyStatus::Ok), (&[2], 1, ReplyStatus::BadRequest)] {
+        let mut network = started(0, old);
+        assert_eq!((network.versions(), network.leader().view()), (vec![version; 3], View(0)));
+        network.down = members(&[2]);
+        (0..2).for_each(|member| network.restart(member));
+        network.run(2000);
+        assert_eq!(network.write(&gated_write()), status);
+    }
+}
+
+#[test]
+fn an_existing_group_upgrades_only_on_request_and_when_all_voters_can() {
+    let mut network = started(0, &[2]);
+    assert_eq!(network.upgrade(false), VoteChange::UnderWay(Waits::Release(id(2))));
+    network.old = ReplicaSet::EMPTY;
+    network.restart(2);
+    network.run(1000);
+    assert_eq!((network.upgrade(true), network.versions()), (VoteChange::Possible, vec![1; 3]));
+    assert_eq!((network.write(&gated_write()), network.versions()), (ReplyStatus::Ok, vec![2; 3]));
+    assert_eq!(network.remove(2), VoteChange::Refused(Obstacle::OldVersion(2)));
+
+    network.down = members(&[1]);
+    assert_eq!((network.upgrade(false), network.versions()), (VoteChange::Done, vec![3, 2, 3]));
+    network.down = ReplicaSet::EMPTY;
+    network.run(1000);
+    assert_eq!(network.versions(), [3; 3], "a member that missed the upgrade learns it");
+}
+
+#[test]
+fn current_members_exchange_one_info_and_do_not_admit_an_older_release() {
+    let mut network = started(0, &[]);
+    network.history.clear();
+    network.old = members(&[2]);
+    network.restart(2);
+    network.run(5000);
+    assert_eq!(network.replicas[0].peers[id(2)].incarnation(), Some(life(2)));
+    let warning = (id(0), Action::Say(News::Outdated { member: id(2), version: 3 }));
+    assert_eq!(network.history.iter().filter(|event| **event == warning).count(), 1);
+    let is_older = |(_, action): &(_, Action)| {
+        matches!(action, Action::Send { message: PeerMessage::Voters { .. }, .. })
+    };
+    assert!(!network.history.iter().any(is_older));
+}
+
+#[test]
+fn a_dead_learner_of_an_older_release_holds_nothing_back_once_removed() {
+    let mut network = started(1, &[3]);
+    network.down = members(&[3]);
+    network.write(&set("v"));
+    network.run(1000);
+    assert!(!network.leader().log().is_empty(), "the log is kept for the learner");
+    assert_eq!([network.upgrade(false), network.remove(3)], [VoteChange::Done, VoteChange::Done]);
+
+    for restarted in 0..3 {
+        network.history.clear();
+        network.restart(restarted);
+        network.run(5000);
+        assert_eq!(network.write(&gated_write()), ReplyStatus::Ok);
+        assert!(network.replicas[..3].iter().all(|replica| replica.log().is_empty()));
+        for (_, action) in &network.history {
+            match action {
+                Action::Send { to, .. } => assert_ne!(*to, id(3), "{action:?}"),
+                Action::Resend { targets, .. } => assert!(!targets.contains(id(3))),
+                _ => assert!(!matches!(action, Action::Warn(_)), "{action:?}"),
+            }
+        }
+    }
+}
+
+#[test]
+fn a_removed_leader_hands_over_stops_and_cannot_return() {
+    let mut network = started(0, &[]);
+    assert_eq!(network.remove(0), VoteChange::Done);
+    assert_eq!(network.leader().electorate().voters(), members(&[1, 2]));
+    for _ in 0..2 {
+        network.run(1000);
+        let last = network.history.iter().rfind(|(member, _)| *member == id(0));
+        assert!(
+            matches!(last, Some((_, Action::Fatal(Fatal::TurnedAway { reason: Refusal::REMOVED, .. })))),
+            "{last:?}"
+        );
+        network.restart(0);
+    }
+    let refused = VoteChange::Refused(Obstacle::Removed(id(0)));
+    assert_eq!(network.request(|leader, now| leader.change_vote(now, id(0), true, false)), refused);
+    assert_eq!(
+        network.request(|leader, now| leader.change_place(now, id(0), None, address(9), false)),
+        refused
+    );
+    assert_eq!([network.remove(0), network.remove(1)], [VoteChange::Done, VoteChange::Done]);
+    assert_eq!(network.remove(2), VoteChange::Refused(Obstacle::Last(id(2))));
+}
+
+#[test]
+fn a_promotion_waits_for_a_removal_in_flight() {
+    let mut network = started(1, &[]);
+    network.write(&gated_write());
+    let (now, leader) = (network.now, network.leader());
+    leader.remove_member(now, id(3), Some(address(3)), false);
+    assert_eq!(leader.change_vote(now, id(3), true, false), VoteChange::UnderWay(Waits::Commit));
+    let status = network.request(|leader, now| leader.change_vote(now, id(3), true, false));
+    assert_eq!(status, VoteChange::Refused(Obstacle::Removed(id(3))));
+}
+
+#[test]
+fn a_restart_replaces_what_the_previous_incarnation_reported() {
+    let mut network = started(0, &[]);
+    network.replicas[2].set_state_bytes_max(1 << 20);
+    network.replicas[2].set_reach(300);
+    network.run(10);
+    assert_eq!(
+        (network.leader().state_bytes_max(), network.leader().peers.client_payload_bytes()),
+        (Some(1 << 20), 300)
+    );
+    network.restart(2);
+    network.run(200);
+    assert_eq!(
+        (network.leader().state_bytes_max(), network.leader().peers.client_payload_bytes()),
+        (None, 400)
+    );
+}

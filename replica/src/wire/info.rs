@@ -1,0 +1,54 @@
+//! Protocol versions, and what a member reports about itself.
+
+use serde::{Deserialize, Serialize};
+
+use super::voters::Electorate;
+
+/// A protocol version (M8). A group's version never decreases, and every member has to support it.
+#[derive(Copy, Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Version(pub u8);
+
+impl Version {
+    /// Release 0.1.0.
+    pub const FIRST: Self = Self(1);
+    /// Release 0.1.1 adds membership changes and version-gated writes.
+    pub const RECONFIGURATION: Self = Self(2);
+    /// Release 0.1.2 adds [`PeerInfo`] and the permanent removal of members.
+    pub const REMOVAL: Self = Self(3);
+    pub const LATEST: Self = Self::REMOVAL;
+}
+
+impl Default for Version {
+    fn default() -> Self {
+        Self::FIRST
+    }
+}
+
+/// What one incarnation of a member reports about itself. Absent values leave earlier reports unchanged.
+#[derive(Copy, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct PeerInfo {
+    /// The newest version that it supports.
+    pub(crate) supported: Version,
+    /// The group's version, as far as it knows.
+    pub(crate) active: Version,
+    /// It started without state and is still in view 0.
+    pub(crate) is_new: bool,
+    /// Its Unix time in milliseconds, or 0, and the largest state that it can hold.
+    pub(crate) host: Option<(u64, u64)>,
+    /// The longest payload that reaches it in one piece.
+    pub(crate) payload_bytes: Option<u32>,
+    /// How long it withholds its vote after hearing the leader (L12), or 0.
+    pub(crate) lease_grant_ns: u64,
+    /// It accepts several Prepares in one GSO batch (F12).
+    pub(crate) accepts_gso: bool,
+    /// The voters that it has applied, and how many members it knows.
+    pub(crate) voters: Option<(Electorate, u8)>,
+}
+
+impl PeerInfo {
+    /// The part that is still true if the message is reordered or replayed.
+    pub(crate) fn lasting(self) -> Self {
+        Self { is_new: false, host: None, payload_bytes: None, ..self }
+    }
+}
