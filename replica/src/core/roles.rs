@@ -43,10 +43,12 @@ pub enum Intent {
 }
 
 impl Intent {
-    fn view(&self) -> View {
+    /// Of several intents during one freeze, the highest wins. A replica that was rolled back must recover, whatever else happens.
+    fn priority(&self) -> (bool, View) {
         match self {
-            Self::ChangeView { view, .. } | Self::EnterView { view, .. } | Self::Recover { view } => *view,
-            Self::CatchUp { .. } => View(0),
+            Self::Recover { view } => (true, *view),
+            Self::ChangeView { view, .. } | Self::EnterView { view, .. } => (false, *view),
+            Self::CatchUp { .. } => (false, View(0)),
         }
     }
 }
@@ -89,7 +91,7 @@ impl<M: StateMachine> Replica<M> {
                 self.intent = Some(intent);
                 self.ctx.push(Action::Freeze);
             }
-            Role::Freezing if Some(intent.view()) > self.intent.as_ref().map(Intent::view) => {
+            Role::Freezing if Some(intent.priority()) > self.intent.as_ref().map(Intent::priority) => {
                 self.intent = Some(intent)
             }
             Role::Freezing => {}

@@ -288,3 +288,14 @@ fn a_member_that_cannot_run_the_first_release_has_to_answer() {
         assert_ne!(replica.peers[id(peer)].incarnation(), Some(LIFE), "replica {peer}");
     }
 }
+
+#[test]
+fn a_rollback_is_not_overridden_by_a_later_view_during_the_freeze() {
+    let rollback = PeerMessage::Met { incarnation: life(1), life: 7, in_view: View(0), held: op(0) };
+    for messages in [[rollback.clone(), left(CHANGEABLE.0)], [left(CHANGEABLE.0), rollback]] {
+        let mut replica = follower(1, 3);
+        messages.into_iter().for_each(|message| replica.on_peer_message(0, id(2), life(2), message));
+        replica.on_frozen(0, 0);
+        assert_eq!(replica.role(), RoleName::Recovering);
+    }
+}
