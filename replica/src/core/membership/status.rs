@@ -31,7 +31,7 @@ pub enum Waits {
     #[error("waiting for a view that supports membership changes")]
     View,
     /// A response from the member.
-    #[error("replica {0} does not answer yet: start it if it is not running")]
+    #[error("replica {0} does not respond yet: start it if it is not running")]
     Answer(ReplicaId),
     /// The member's report that it supports the change.
     #[error("replica {0} has not reported support for this change: upgrade it if it runs an older version")]
