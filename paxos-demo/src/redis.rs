@@ -7,46 +7,52 @@
 //!
 //! | file | |
 //! |---|---|
-//! | [`wire`], `inline`, `reply` | bytes to arguments, replies to bytes; bounded |
+//! | [`wire`], `reply` | bytes to arguments, replies to bytes; bounded |
 //! | [`doors`], [`certificate`] | TCP, TLS and Unix sockets |
 //! | [`connection`] | one client's bytes, requests and limits |
 //! | `catalog` | every command, and who executes it |
 //! | [`local`], `info` | what is answered without the group |
 //! | [`passwords`] | who is let in |
-//! | [`command`], `options` | what a request means to the group, errors as Redis words them |
+//! | `outcome`, `options` | what a request means to the group, errors as Redis words them |
 //! | `databases` | SELECT: keys as the store names them |
 //! | `keys` | KEYS and RANDOMKEY |
 //! | [`pipeline`] | what was sent ahead, in few datagrams |
 //! | `transaction` | MULTI: what is executed together |
 //! | `rehearsal`, `sandbox` | what runs here, on copies of its keys, and of which the group executes the effects |
 //! | `composed`, `float` | commands that are made of others |
-//! | [`scripts`], `lua` | EVAL |
+//! | [`scripts`], `script_cache`, `lua` | EVAL |
 //! | [`remote`] | the session of one connection with the group |
 
 mod catalog;
 pub mod certificate;
 mod closing;
-pub mod command;
 mod composed;
 pub mod connection;
 mod databases;
 pub mod doors;
 mod float;
 mod info;
-mod inline;
 mod keys;
 pub mod local;
 mod lua;
 mod options;
+mod outcome;
 pub mod passwords;
 pub mod pipeline;
 mod rehearsal;
 pub mod remote;
 mod reply;
 mod sandbox;
+mod script_cache;
 pub mod scripts;
 mod transaction;
 pub mod wire;
+
+/// Translates Redis requests into store commands, and their outcomes into replies.
+pub mod command {
+    pub use super::catalog::translate;
+    pub use super::outcome::{Refusal, Shape};
+}
 
 use std::io;
 use std::net::SocketAddr;
@@ -64,6 +70,7 @@ use tokio::time::timeout;
 
 use self::closing::Closing;
 use self::connection::{Connection, Socket};
+pub use self::doors::{CONNECTIONS_MAX, INPUT_BYTES_MAX};
 use self::doors::{Doors, Guest};
 use self::local::{Client, Shared};
 use self::pipeline::Pipeline;
@@ -72,14 +79,10 @@ use self::scripts::Scripts;
 use crate::store::session::Group;
 use electrode_replica::node::hatch::Hatch;
 
-/// Connections at a time, unless [`Limits`](doors::Limits) say something else.
-pub const CONNECTIONS_MAX: usize = 10_000;
 /// Descriptors for everything else.
 const OTHER_DESCRIPTORS: u64 = 256;
 /// Connections beyond those that are told so in peace.
 const TURNED_AWAY_MAX: usize = 64;
-/// What all connections together may hold of long requests that have not arrived as a whole, likewise.
-pub const INPUT_BYTES_MAX: usize = 32 << 20;
 /// Connections that are read before the leader has its turn. With all at once, the clients would have nothing to do meanwhile, and then
 /// this thread nothing.
 const WAVE: usize = 16;

@@ -1,16 +1,14 @@
 //! Every command that is offered. A new one is a line here: connections, transactions, databases and scripts all go by it, and a test
 //! says if the manual or `tests/redis` does not have it.
 
-use super::command::{Refusal, Shape};
 use super::composed;
-use super::local::{self, Client};
+use super::databases::{Keys, Words, chosen, in_database};
+use super::local::{self, Answer, Client};
 use super::options::{self, number};
+use super::outcome::{Refusal, Rest, Shape};
 use super::sandbox::Sandbox;
 use super::wire::Reply;
 use crate::store::{Command as C, Strings};
-
-/// What follows the name of a command.
-pub type Rest<'a> = &'a [&'a [u8]];
 
 /// A command.
 #[derive(Debug)]
@@ -21,18 +19,6 @@ pub struct Entry {
     arguments: (usize, usize),
     pub keys: Keys,
     pub how: How,
-}
-
-/// Which arguments are keys.
-#[derive(Copy, Clone, Debug, PartialEq, Eq)]
-pub enum Keys {
-    No,
-    First,
-    Second,
-    Two,
-    All,
-    /// Each has its value behind it.
-    Pairs,
 }
 
 /// Who executes a command.
@@ -191,6 +177,37 @@ pub fn find(name: &str, rest: Rest<'_>) -> Result<&'static Entry, Refusal> {
 }
 
 impl Entry {
+    /// Executes a command whose arguments were counted.
+    pub fn execute(&self, sandbox: &mut Sandbox, rest: Rest<'_>) -> Result<Reply, Refusal> {
+        let words = Words::new(sandbox.database, self.keys, rest);
+        match (self.how, self.name, rest) {
+            (How::Store(translate), name, _) => {
+                let words = words.get();
+                let (command, shape) = translate(&words)?;
+                sandbox.apply(in_database(sandbox.database, command), shape, name)
+            }
+            (How::Composed(run), ..) => run(sandbox, &words.get()),
+            (How::Walk, _, [pattern]) => {
+                let keys = sandbox
+                    .list(sandbox.database, if pattern.is_empty() { options::NOTHING } else { pattern })?;
+                Ok(Reply::Array(keys))
+            }
+            (How::Walk, ..) => {
+                let keys = sandbox.list(sandbox.database, b"")?;
+                let at = (sandbox.random().f64() * keys.len() as f64) as usize;
+                Ok(keys.into_iter().nth(at).unwrap_or(Reply::Null))
+            }
+            (_, "time", _) => Ok(local::time(sandbox.time())),
+            (_, "select", [number]) => {
+                sandbox.database = chosen(number)?;
+                Ok(Reply::OK)
+            }
+            (_, "ping", []) => Ok(Reply::Simple("PONG")),
+            (_, "ping" | "echo", [text]) => Ok(Reply::Bulk(text.to_vec())),
+            _ => Err(Refusal::Plain("ERR This Redis command is not allowed from script")),
+        }
+    }
+
     /// Whether it takes so many arguments.
     pub fn takes(&self, rest: Rest<'_>) -> bool {
         let (least, most) = self.arguments;
@@ -198,9 +215,17 @@ impl Entry {
     }
 }
 
-/// Whether a connection answers it by itself.
-pub fn is_local(name: &str) -> bool {
-    named(name).is_some_and(|entry| matches!(entry.how, How::Local(_)))
+impl Client {
+    /// Executes a command that needs no replica. `name` is in lower case.
+    pub fn answer(&mut self, name: &str, rest: &[&[u8]]) -> Result<Answer, Refusal> {
+        let Some(entry @ Entry { how: How::Local(run), .. }) = named(name) else {
+            return Ok(Answer::NotHere);
+        };
+        if !entry.takes(rest) {
+            return Err(Refusal::Arity);
+        }
+        run(self, rest).map(if name == "quit" { Answer::Close } else { Answer::Reply })
+    }
 }
 
 fn unknown(name: &str) -> Refusal {
@@ -213,17 +238,11 @@ fn unknown(name: &str) -> Refusal {
     }
 }
 
-impl Keys {
-    /// Whether the argument at this place is one.
-    pub fn has(self, at: usize) -> bool {
-        match self {
-            Self::No => false,
-            Self::First => at == 0,
-            Self::Second => at == 1,
-            Self::Two => at < 2,
-            Self::All => true,
-            Self::Pairs => at.is_multiple_of(2),
-        }
+/// The command for the group; `name` is in lower case.
+pub fn translate<'a>(name: &str, rest: &'a [&'a [u8]]) -> Result<(C<'a>, Shape), Refusal> {
+    match find(name, rest)?.how {
+        How::Store(translate) => translate(rest),
+        _ => Err(Refusal::Unknown),
     }
 }
 
@@ -255,7 +274,7 @@ mod tests {
                 let rest = &[&b"1"[..]; 6][..count];
                 let Ok(entry) = find(name, rest) else { continue };
                 forms += 1;
-                let said = Sandbox::default().execute(entry, rest);
+                let said = entry.execute(&mut Sandbox::default(), rest);
                 assert_ne!(said, Err(Refusal::Unknown), "{name} with {count}");
             }
             assert!(forms > 0, "{name}");

@@ -1,10 +1,9 @@
 //! Commands that are made of others. They run in a [`Sandbox`], and get their keys as the store names them.
 
-use super::catalog::Rest;
-use super::command::{Refusal, Shape};
 use super::databases::chosen;
 use super::float;
 use super::options::{self, SYNTAX, number};
+use super::outcome::{Refusal, Rest, Shape};
 use super::sandbox::Sandbox;
 use super::wire::Reply;
 use crate::store::databases::{database_of, name_in};

@@ -12,6 +12,8 @@ use super::catalog::Entry;
 use super::closing::Closing;
 use super::local::{Client, NO_AUTH};
 use super::pipeline::Pipeline;
+use super::remote::PERMIT_BYTES;
+pub use super::remote::{budget, permits};
 use super::transaction::Transaction;
 use super::wire::{self, Excess, Progress, ProtocolError, Reply};
 use bytes::{Buf, BufMut, BytesMut};
@@ -40,18 +42,6 @@ const PARTING_TIME: Duration = Duration::from_secs(1);
 const PARTING_BYTES: u64 = 16 << 20;
 /// No command has a longer name.
 const NAME_BYTES_MAX: usize = 64;
-/// Unit of the budget.
-const PERMIT_BYTES: usize = 1024;
-
-/// What so many bytes take of a budget.
-pub fn permits(bytes: usize) -> u32 {
-    u32::try_from(bytes.div_ceil(PERMIT_BYTES)).unwrap_or(u32::MAX)
-}
-
-/// The budget of all connections of a server.
-pub fn budget(bytes: usize) -> Arc<Semaphore> {
-    Arc::new(Semaphore::new(bytes / PERMIT_BYTES))
-}
 
 /// The socket of a stream whose bytes are those of the client, and that keeps none back.
 pub(super) type Socket<S> = fn(&S) -> BorrowedFd<'_>;

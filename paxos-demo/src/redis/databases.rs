@@ -2,8 +2,7 @@
 
 use std::borrow::Cow;
 
-use super::catalog::Keys;
-use super::command::Refusal;
+use super::outcome::Refusal;
 use crate::store::databases::name_in;
 use crate::store::{Command, DATABASES, integer};
 
@@ -52,4 +51,30 @@ pub fn in_database(database: u8, command: Command<'_>) -> Command<'_> {
 pub fn chosen(number: &[u8]) -> Result<u8, Refusal> {
     let number = integer(number).ok_or(super::options::NOT_AN_INTEGER)?;
     u8::try_from(number).ok().filter(|number| usize::from(*number) < DATABASES).ok_or(OUT_OF_RANGE)
+}
+
+/// Which arguments are keys.
+#[derive(Copy, Clone, Debug, PartialEq, Eq)]
+pub enum Keys {
+    No,
+    First,
+    Second,
+    Two,
+    All,
+    /// Each has its value behind it.
+    Pairs,
+}
+
+impl Keys {
+    /// Whether the argument at this place is one.
+    pub fn has(self, at: usize) -> bool {
+        match self {
+            Self::No => false,
+            Self::First => at == 0,
+            Self::Second => at == 1,
+            Self::Two => at < 2,
+            Self::All => true,
+            Self::Pairs => at.is_multiple_of(2),
+        }
+    }
 }

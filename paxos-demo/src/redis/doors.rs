@@ -12,6 +12,11 @@ use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use super::certificate::Certificate;
 use super::passwords::Passwords;
 
+/// Connections at a time, unless [`Limits`] say something else.
+pub const CONNECTIONS_MAX: usize = 10_000;
+/// What all connections together may hold of long requests that have not arrived as a whole, likewise.
+pub const INPUT_BYTES_MAX: usize = 32 << 20;
+
 /// What the clients of a server may take of it, all together.
 #[derive(Copy, Clone, Debug)]
 pub struct Limits {
@@ -26,8 +31,8 @@ pub struct Limits {
 impl Default for Limits {
     fn default() -> Self {
         Self {
-            connections: super::CONNECTIONS_MAX,
-            input_bytes: super::INPUT_BYTES_MAX,
+            connections: CONNECTIONS_MAX,
+            input_bytes: INPUT_BYTES_MAX,
             argument_bytes: super::wire::ARGUMENT_BYTES_MAX,
         }
     }

@@ -1,9 +1,58 @@
 //! INFO: what monitors read, in Redis's names and with this replica's figures.
 
-use std::sync::atomic::Ordering;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
 
-use super::local::{REDIS_VERSION, Shared};
+use super::passwords::Passwords;
+use super::script_cache::Scripts;
 use electrode_replica::core::status::Status;
+
+/// The version of Redis whose words are spoken; clients choose what they ask by it.
+pub(super) const REDIS_VERSION: &str = "7.0.0";
+
+/// What all connections of a server share.
+#[derive(Debug)]
+pub struct Shared {
+    /// Connections now.
+    pub clients: AtomicUsize,
+    /// Most connections at a time.
+    pub clients_max: usize,
+    /// Connections served so far.
+    pub served: AtomicU64,
+    /// Requests so far.
+    pub commands: AtomicU64,
+    /// Errors that were replied so far, by their first word.
+    pub errors: Mutex<BTreeMap<String, u64>>,
+    /// When the replica was asked last how it is, and whether it serves.
+    pub said: Mutex<Option<(Instant, bool)>>,
+    /// When the server was started.
+    pub started: Instant,
+    /// Index of the member that it belongs to.
+    pub replica: usize,
+    /// Its port.
+    pub port: u16,
+    /// What EVALSHA knows.
+    pub scripts: Scripts,
+    /// Who is let in.
+    pub passwords: Passwords,
+}
+
+impl Shared {
+    pub(super) fn errors(&self) -> MutexGuard<'_, BTreeMap<String, u64>> {
+        self.errors.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn said(&self) -> MutexGuard<'_, Option<(Instant, bool)>> {
+        self.said.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether the replica leads or hears its leader, as far as it is known: clients may write to any that does, for it forwards.
+    pub(super) fn serves(&self) -> bool {
+        self.said().is_none_or(|(_, serves)| serves)
+    }
+}
 
 /// The sections that are asked for; all of them if none is. `status` is what the replica says of itself, if it answers.
 /// `sizes` has for each database its keys, and those that expire.

@@ -1,7 +1,7 @@
 //! KEYS and RANDOMKEY: walks through the keys of a database, in steps that hold up nobody. What comes and goes meanwhile is met or not.
 
-use super::command::Refusal;
 use super::options::NOTHING;
+use super::outcome::Refusal;
 use super::pipeline::Pipeline;
 use super::wire::Reply;
 use crate::store::databases::database_of;

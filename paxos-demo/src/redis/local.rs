@@ -1,22 +1,19 @@
 //! What a connection is asked and answers by itself: greetings, settings, what clients want to know when
 //! they connect. It needs no replica.
 
-use super::catalog::{self, How, Rest};
-use super::command::{Refusal, printable};
-use super::passwords::Passwords;
-use super::scripts::Scripts;
+use super::databases;
+pub use super::info::Shared;
+use super::info::{self, REDIS_VERSION};
+use super::outcome::{Refusal, Rest, printable};
+use super::script_cache::Scripts;
 use super::wire::{Protocol, Reply};
-use super::{databases, info};
-use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use electrode_replica::core::status::Status;
 use electrode_replica::node::process::NodeStatus;
 
-/// The version of Redis whose words are spoken; clients choose what they ask by it.
-pub(super) const REDIS_VERSION: &str = "7.0.0";
 /// The kind of error by which a Redis says that it is cut off from its master.
 const NOT_SERVING: &str =
     "MASTERDOWN this replica has no contact with a leader; try another replica, or retry later";
@@ -51,33 +48,6 @@ const ERROR_KINDS_MAX: usize = 128;
 const NAME_BYTES_MAX: usize = 256;
 /// What CONFIG GET knows: nothing can be set, and these are asked for by benchmarks.
 const SETTINGS: [(&str, &str); 3] = [("appendonly", "no"), ("databases", "16"), ("save", "")];
-
-/// What all connections of a server share.
-#[derive(Debug)]
-pub struct Shared {
-    /// Connections now.
-    pub clients: AtomicUsize,
-    /// Most connections at a time.
-    pub clients_max: usize,
-    /// Connections served so far.
-    pub served: AtomicU64,
-    /// Requests so far.
-    pub commands: AtomicU64,
-    /// Errors that were replied so far, by their first word.
-    pub errors: Mutex<BTreeMap<String, u64>>,
-    /// When the replica was asked last how it is, and whether it serves.
-    pub said: Mutex<Option<(Instant, bool)>>,
-    /// When the server was started.
-    pub started: Instant,
-    /// Index of the member that it belongs to.
-    pub replica: usize,
-    /// Its port.
-    pub port: u16,
-    /// What EVALSHA knows.
-    pub scripts: Scripts,
-    /// Who is let in.
-    pub passwords: Passwords,
-}
 
 /// What a connection remembers of its client.
 #[derive(Debug)]
@@ -158,16 +128,6 @@ impl Client {
         let serves = status.as_ref().is_some_and(|status| !status.node.cut_off);
         *self.shared.said() = Some((Instant::now(), serves));
         self.status = status.map(|status| status.replica);
-    }
-
-    /// Answers a request, if no replica is needed; `name` is in lower case.
-    pub fn answer(&mut self, name: &str, rest: &[&[u8]]) -> Result<Answer, Refusal> {
-        let run = match catalog::find(name, rest).map(|entry| entry.how) {
-            Ok(How::Local(run)) => run,
-            Err(Refusal::Arity) if catalog::is_local(name) => return Err(Refusal::Arity),
-            _ => return Ok(Answer::NotHere),
-        };
-        run(self, rest).map(if name == "quit" { Answer::Close } else { Answer::Reply })
     }
 
     /// Counts errors that were replied, by their first words.
@@ -343,21 +303,6 @@ impl Client {
         }
         self.name = name.to_vec();
         Ok(())
-    }
-}
-
-impl Shared {
-    pub(super) fn errors(&self) -> MutexGuard<'_, BTreeMap<String, u64>> {
-        self.errors.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn said(&self) -> MutexGuard<'_, Option<(Instant, bool)>> {
-        self.said.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Whether the replica leads or hears its leader, as far as it is known: clients may write to any that does, for it forwards.
-    pub(super) fn serves(&self) -> bool {
-        self.said().is_none_or(|(_, serves)| serves)
     }
 }
 

@@ -18,7 +18,7 @@ use mlua::{Function, HookTriggers, Lua, LuaOptions, StdLib, VmState};
 
 pub use self::budget::Budget;
 use self::values::{from_lua, sequence, text};
-use super::command::Refusal;
+use super::outcome::Refusal;
 use super::sandbox::Sandbox;
 use super::wire::Reply;
 

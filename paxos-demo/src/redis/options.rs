@@ -1,7 +1,6 @@
 //! Arguments of commands, options in any order, as Redis reads them.
 
-use super::catalog::Rest;
-use super::command::{Refusal, Shape};
+use super::outcome::{Refusal, Rest, Shape};
 use crate::store::{Command, Expiry, ExpiryCondition, SetCondition, SetOptions, Strings, integer};
 
 type Translated<'a> = Result<(Command<'a>, Shape), Refusal>;
@@ -92,7 +91,7 @@ fn expire(words: &[&[u8]]) -> Result<Option<ExpiryCondition>, Refusal> {
             b"GT" => Later,
             b"LT" => Earlier,
             _ => {
-                let word = super::command::printable(word);
+                let word = super::outcome::printable(word);
                 return Err(Refusal::Said(format!("ERR Unsupported option {word}")));
             }
         };

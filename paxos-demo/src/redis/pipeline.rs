@@ -12,10 +12,9 @@
 //! Two kinds of errors are our own: `-TRYAGAIN` promises that nothing was applied, `-UNKNOWN` says that the
 //! request may have been.
 
-use super::command::{Refusal, Shape};
+use super::outcome::{Refusal, Shape, TOO_NEW};
 use super::remote::Remote;
 use super::reply::{Protocol, Reply, write_bulk, write_reply};
-use super::transaction::TOO_NEW;
 use crate::store::gathering::{Gathering, LENGTH_BYTES};
 use crate::store::session::RequestError;
 use crate::store::{

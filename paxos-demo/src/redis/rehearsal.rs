@@ -14,14 +14,13 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 
-use super::catalog::{Entry, Rest};
-use super::command::{Refusal, Shape};
+use super::catalog::Entry;
 use super::keys;
 use super::lua::{self, Budget, Script};
+use super::outcome::{Refusal, Rest, Shape, TOO_NEW};
 use super::pipeline::Pipeline;
 use super::sandbox::{Needs, Sandbox};
-use super::scripts::Scripts;
-use super::transaction::TOO_NEW;
+use super::script_cache::Scripts;
 use super::wire::Reply;
 use crate::store::databases::{name_in, name_of};
 use crate::store::{Command, Failure, Outcome, READ_RESULT_BYTES_MAX, Strings, Watched};
@@ -85,7 +84,7 @@ impl Step {
             }
             Self::Request { database, entry, rest } => {
                 sandbox.database = *database;
-                (entry.name, sandbox.execute(entry, &rest.iter().map(Vec::as_slice).collect::<Vec<_>>()))
+                (entry.name, entry.execute(sandbox, &rest.iter().map(Vec::as_slice).collect::<Vec<_>>()))
             }
         };
         Ok(said.unwrap_or_else(|refusal| Reply::Error(refusal.text(name, &[]))))

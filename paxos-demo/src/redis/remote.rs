@@ -9,7 +9,6 @@ use tokio::net::UdpSocket;
 use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
 use tokio::time::Sleep;
 
-use super::connection::{budget, permits};
 use crate::store::KvStore;
 use crate::store::client::{open_socket, passing};
 use crate::store::session::{Group, RequestError, Session, Step, random_id};
@@ -28,6 +27,18 @@ const SHORT_BYTES: usize = 64 * 1024;
 const SHORT_BYTES_MAX: usize = 4 << 20;
 /// What all connections together may hold of long ones.
 const LONG_BYTES_MAX: usize = 16 << 20;
+/// Unit of the budget.
+pub(super) const PERMIT_BYTES: usize = 1024;
+
+/// What so many bytes take of a budget.
+pub fn permits(bytes: usize) -> u32 {
+    u32::try_from(bytes.div_ceil(PERMIT_BYTES)).unwrap_or(u32::MAX)
+}
+
+/// The budget of all connections of a server.
+pub fn budget(bytes: usize) -> Arc<Semaphore> {
+    Arc::new(Semaphore::new(bytes / PERMIT_BYTES))
+}
 
 /// Room for results that come in parts, shared by all connections of a server. The long ones have theirs apart: a few
 /// of them are all that there is room for, and the many short ones do not wait behind them.

@@ -6,11 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::catalog::{Entry, How, Rest};
-use super::command::{Refusal, Shape};
-use super::databases::{Words, chosen, in_database};
-use super::local::time;
-use super::options::NOTHING;
+use super::outcome::{Refusal, Shape};
 use super::wire::Reply;
 use crate::store::databases::{database_of, name_in};
 use crate::store::{Command, DATABASES, Expiry, KvStore, Outcome, Pair, SetOptions};
@@ -72,37 +68,10 @@ impl Sandbox {
         Self { store, known, listings, random, ..Self::default() }
     }
 
-    /// Executes a command whose arguments were counted.
-    pub fn execute(&mut self, entry: &Entry, rest: Rest<'_>) -> Result<Reply, Refusal> {
-        let words = Words::new(self.database, entry.keys, rest);
-        match (entry.how, entry.name, rest) {
-            (How::Store(translate), name, _) => {
-                let words = words.get();
-                let (command, shape) = translate(&words)?;
-                self.apply(in_database(self.database, command), shape, name)
-            }
-            (How::Composed(run), ..) => run(self, &words.get()),
-            (How::Walk, _, [pattern]) => {
-                let keys = self.list(self.database, if pattern.is_empty() { NOTHING } else { pattern })?;
-                Ok(Reply::Array(keys))
-            }
-            (How::Walk, ..) => {
-                let keys = self.list(self.database, b"")?;
-                let at = (self.random().f64() * keys.len() as f64) as usize;
-                Ok(keys.into_iter().nth(at).unwrap_or(Reply::Null))
-            }
-            (_, "time", _) => {
-                self.need_op();
-                Ok(time(Duration::from_millis(self.store.clock_ms())))
-            }
-            (_, "select", [number]) => {
-                self.database = chosen(number)?;
-                Ok(Reply::OK)
-            }
-            (_, "ping", []) => Ok(Reply::Simple("PONG")),
-            (_, "ping" | "echo", [text]) => Ok(Reply::Bulk(text.to_vec())),
-            _ => Err(Refusal::Plain("ERR This Redis command is not allowed from script")),
-        }
+    /// The cluster time, which only an op can tell.
+    pub fn time(&mut self) -> Duration {
+        self.need_op();
+        Duration::from_millis(self.store.clock_ms())
     }
 
     /// Executes a command of the store.
@@ -240,7 +209,7 @@ impl Sandbox {
     }
 
     /// The keys that are like a pattern: those that are held here, and those of the group of which nothing else is known.
-    fn list(&mut self, database: u8, pattern: &[u8]) -> Result<Vec<Reply>, Refusal> {
+    pub fn list(&mut self, database: u8, pattern: &[u8]) -> Result<Vec<Reply>, Refusal> {
         self.need_op();
         let listing = (database, pattern.to_vec());
         let listed = self.listings.get(&listing);
@@ -283,7 +252,7 @@ mod tests {
 
     fn run(sandbox: &mut Sandbox, line: &str) -> Result<Reply, Refusal> {
         let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-        sandbox.execute(find(line.split(' ').next().unwrap(), &words[1..])?, &words[1..])
+        find(line.split(' ').next().unwrap(), &words[1..])?.execute(sandbox, &words[1..])
     }
 
     fn group() -> KvStore {

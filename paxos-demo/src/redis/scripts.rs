@@ -1,15 +1,10 @@
 //! EVAL and SCRIPT: which script a client means. It runs as part of a rehearsal.
 
-mod known;
-
-pub use self::known::Scripts;
-pub(super) use self::known::hash_of;
-
-use super::catalog::Rest;
-use super::command::{Refusal, printable};
 use super::lua::{self, Script};
 use super::options::number;
+use super::outcome::{Refusal, Rest, printable};
 use super::rehearsal::Step;
+pub use super::script_cache::Scripts;
 use super::wire::Reply;
 
 /// Flags of a script that are about what does not exist here.

@@ -6,9 +6,9 @@
 //!
 //! What the group cannot execute so, or answer within one op, is [rehearsed](super::rehearsal).
 
-use super::catalog::{Entry, How, Rest};
-use super::command::Refusal;
+use super::catalog::{Entry, How};
 use super::databases::{Words, in_database};
+use super::outcome::{Refusal, Rest};
 use super::pipeline::Pipeline;
 use super::rehearsal::{self, Step};
 use super::scripts::{self, Scripts};
@@ -21,9 +21,6 @@ use crate::store::{
 
 /// Keys that a connection watches at most: few enough beside what a transaction may take.
 pub const WATCHED_MAX: usize = 4096;
-/// Whoever needs the keys to be as they were has to be told before anything is done.
-pub const TOO_NEW: &str = "ERR this command requires that every replica runs a release that supports it and has been reachable since \
- the leader started";
 /// What is said of a transaction that changed nothing.
 const ABORTED: &str = "EXECABORT Transaction discarded because of previous errors.";
 

@@ -5,8 +5,9 @@
 //! Redis's own words, and the connection ends. A request that arrives byte by byte is looked over once
 //! ([`Progress`]).
 
-use super::inline;
 pub use super::reply::{Protocol, Reply, write_reply};
+mod inline;
+
 use crate::store::VALUE_BYTES_MAX;
 
 /// Longest argument. What the group takes may be less: that is refused by [`super::pipeline`] with an error

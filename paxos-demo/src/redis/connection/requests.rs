@@ -6,10 +6,10 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::Connection;
 use super::watch::WatchState;
-use crate::redis::catalog::{self, Entry, How, Keys, Rest};
-use crate::redis::command::Refusal;
-use crate::redis::databases::{Words, in_database};
+use crate::redis::catalog::{self, Entry, How};
+use crate::redis::databases::{Keys, Words, in_database};
 use crate::redis::local::NO_AUTH;
+use crate::redis::outcome::{Refusal, Rest};
 use crate::redis::rehearsal::{self, Step};
 use crate::redis::transaction::{Transaction, WATCHED_MAX};
 use crate::redis::wire::{Reply, short_request};

@@ -3,7 +3,7 @@
 //! WATCH needs an op here, so it can fail where Redis's cannot. Many clients pipeline it or ignore its reply. EXEC must not
 //! run unguarded then.
 
-use crate::redis::command::Refusal;
+use crate::redis::outcome::Refusal;
 use crate::redis::wire::Reply;
 use crate::store::Watched;
 

@@ -4,7 +4,7 @@ use std::cell::{Cell, OnceCell};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use crate::redis::command::Refusal;
+use crate::redis::outcome::Refusal;
 
 /// Instructions of Lua, comparisons of a pattern, and their worth for what commands do.
 const STEPS_MAX: u64 = if cfg!(test) { 2_000_000 } else { 100_000_000 };

@@ -10,9 +10,9 @@ use mlua::{FromLuaMulti, Function, IntoLuaMulti, Lua, LuaString, MultiValue, Tab
 use super::values::{to_lua, word};
 use super::{Budget, compile, first_line, json, msgpack, patterns};
 use crate::redis::catalog;
-use crate::redis::command::Refusal;
+use crate::redis::outcome::Refusal;
 use crate::redis::sandbox::Sandbox;
-use crate::redis::scripts::hash_of;
+use crate::redis::script_cache::hash_of;
 use crate::redis::wire::{REQUEST_BYTES_MAX, Reply};
 
 /// What a command is worth in steps, and how many of its bytes are worth one.
@@ -125,7 +125,7 @@ fn command(sandbox: &mut Sandbox, given: &Table, count: usize) -> Result<Reply, 
         .split_first()
         .ok_or(Refusal::Plain("ERR Please specify at least one argument for this redis lib call"))?;
     match catalog::find(&String::from_utf8_lossy(name).to_lowercase(), rest) {
-        Ok(entry) => sandbox.execute(entry, rest),
+        Ok(entry) => entry.execute(sandbox, rest),
         Err(Refusal::Unknown) => Err(Refusal::Plain("ERR Unknown Redis command called from script")),
         Err(Refusal::Arity) => {
             Err(Refusal::Plain("ERR Wrong number of args calling Redis command from script"))

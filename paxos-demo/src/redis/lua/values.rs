@@ -2,7 +2,7 @@
 
 use mlua::{Lua, Table, Value};
 
-use crate::redis::command::Refusal;
+use crate::redis::outcome::Refusal;
 use crate::redis::wire::Reply;
 
 /// What a script may answer, as much as one read returns; and the longest JSON.

@@ -1,6 +1,6 @@
 //! Copies of some of the group's keys.
 
-use crate::redis::command::Refusal;
+use crate::redis::outcome::Refusal;
 use crate::redis::pipeline::Pipeline;
 use crate::store::{COMMANDS_MAX, Command, KvStore, Outcome};
 

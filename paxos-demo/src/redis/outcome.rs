@@ -1,10 +1,15 @@
-//! What a request asks of the group, and how the group's answer is told. Errors are worded as Redis words
-//! them, since clients match on them.
+//! Turns outcomes of the store and refused requests into replies. Errors use the wording of Redis, because clients match on it.
 
-use super::catalog::{self, How};
 use super::wire::Reply;
 use crate::store::databases::database_of;
-use crate::store::{Command, CommandError, Failure, Outcome};
+use crate::store::{CommandError, Failure, Outcome};
+
+/// What follows the name of a command.
+pub type Rest<'a> = &'a [&'a [u8]];
+
+/// Whoever needs the keys to be as they were has to be told before anything is done.
+pub const TOO_NEW: &str = "ERR this command requires that every replica runs a release that supports it and has been reachable since \
+ the leader started";
 
 /// How an outcome is told.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
@@ -62,14 +67,6 @@ impl Refusal {
             Self::Plain(text) => text.to_owned(),
             Self::Said(text) => text,
         }
-    }
-}
-
-/// The command for the group; `name` is in lower case.
-pub fn translate<'a>(name: &str, rest: &'a [&'a [u8]]) -> Result<(Command<'a>, Shape), Refusal> {
-    match catalog::find(name, rest)?.how {
-        How::Store(translate) => translate(rest),
-        _ => Err(Refusal::Unknown),
     }
 }
 
@@ -139,6 +136,7 @@ pub(super) fn printable(bytes: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::redis::catalog::translate;
 
     fn refused(line: &str) -> String {
         let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();

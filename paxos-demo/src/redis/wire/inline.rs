@@ -1,6 +1,6 @@
 //! Lines that people type, split into words as Redis splits them: `"..."` with escapes, `'...'` without.
 
-use super::wire::ProtocolError;
+use super::ProtocolError;
 use std::ops::Range;
 
 /// Appends the words of a line to `text`, without quotes; where each of them is in it.
