@@ -15,6 +15,7 @@
 
 mod app;
 pub mod client;
+mod config;
 pub mod core;
 pub mod digest;
 mod machine;

@@ -14,7 +14,7 @@ pub use self::recovery::{Recovery, RecoveryError};
 use self::roll::Roll;
 use super::is_passing;
 use super::session::{Group, random_id};
-use crate::node::config::ClusterConfig;
+use crate::config::ClusterConfig;
 use crate::wire::message::{ChangePlace, ChangeVote, Packet, Standing};
 use crate::wire::place::Places;
 

@@ -19,8 +19,8 @@ use super::rows::Rows;
 use super::session::Group as Members;
 use super::{Call, Reason, Ticket, WriteError, verbs};
 use crate::app::App;
+use crate::config::group::Group;
 use crate::machine::Verb;
-use crate::node::Group;
 
 /// Requests that are under way at a time.
 const REQUESTS_MAX: usize = 1024;

@@ -8,9 +8,9 @@ use std::time::Duration;
 use electrode::config::EndpointConfig;
 
 use super::driver::{Notice, Operator};
-use super::group::Group;
 use super::handle::RawNode;
 use super::opening::{OpenError, Opening};
+use crate::config::group::Group;
 use crate::machine::{Maker, StateMachine};
 
 /// Starts a node of the kind `N`: a [`Node`](crate::Node) or a [`RawNode`].

@@ -50,7 +50,7 @@ use crate::client::session;
 use crate::core::plant::{Plant, Plants};
 use crate::core::{About, Fatal, Replica};
 use crate::machine::StateMachine;
-use crate::node::key_file::reload::KeySource;
+use crate::node::key_source::KeySource;
 use crate::node::process::Leaving;
 use crate::node::settings::SettingsSource;
 use crate::node::vitals::Monitor;

@@ -12,8 +12,7 @@ use tokio::sync::watch;
 
 use super::builder::Builder;
 use super::driver::{Driver, DriverError};
-use super::group::Group;
-use super::key_file::reload::KeySource;
+use super::key_source::KeySource;
 use super::opening::OpenError;
 use super::reception::Reception;
 use crate::app::{App, Typed};
@@ -21,6 +20,7 @@ use crate::client::calls::Calls;
 use crate::client::desk::{Desk, wait_for};
 use crate::client::session::Group as Members;
 use crate::client::{Call, Reason, Ticket, WriteError, verbs};
+use crate::config::group::Group;
 use crate::machine::{Maker, StateMachine, Verb, message_of};
 
 pub use crate::core::status::RoleName as Role;

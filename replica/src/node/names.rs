@@ -9,8 +9,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
-use super::config::{ConfigError, hosts};
-use super::group::Group;
+use crate::config::group::Group;
+use crate::config::{ConfigError, hosts};
 
 /// What a data directory has of them.
 const FILE: &str = "hosts.json";

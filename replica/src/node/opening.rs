@@ -9,12 +9,12 @@ use electrode::config::{Acks, EndpointConfig};
 use electrode::types::ReplicaId;
 use electrode::{Choice, Endpoint, kept};
 
-use super::config::{ClusterConfig, Durability, LOSS_WINDOW_MS};
 use super::driver::{Driver, DriverError};
-use super::group::Group;
-use super::key_file::KeyFileError;
-use super::key_file::reload::KeySource;
+use super::key_source::KeySource;
 use super::memory;
+use crate::config::group::Group;
+use crate::config::key_file::KeyFileError;
+use crate::config::{ClusterConfig, Durability, LOSS_WINDOW_MS};
 use crate::core::{Memory, ReplicaConfig, StartError};
 use crate::machine::{Maker, StateMachine};
 use crate::storage::{self, Empty, MemoryStorage, StorageError};

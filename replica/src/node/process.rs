@@ -8,8 +8,8 @@ use electrode::{Endpoint, Traffic};
 use serde::{Deserialize, Serialize};
 
 use crate::client::session::SHORT_BYTES;
+use crate::config::key_file::KeyIds;
 use crate::core::status::Status;
-use crate::node::key_file::KeyIds;
 use crate::wire::message;
 
 /// The JSON of a status reply.

@@ -8,9 +8,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use electrode::types::ReplicaId;
 
-use super::config::{Batching, ClusterConfig, ConfigError, Durability, LogLevel, Timeouts};
-use super::group::Group;
 use super::names::Names;
+use crate::config::group::Group;
+use crate::config::{Batching, ClusterConfig, ConfigError, Durability, LogLevel, Timeouts};
 
 /// Has the member look for the others there, and says who has moved.
 type Locate<'a> = dyn FnMut(Vec<SocketAddr>) -> electrode::Result<Vec<String>> + 'a;

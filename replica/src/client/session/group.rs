@@ -12,9 +12,9 @@ use zerocopy::{FromBytes, IntoBytes};
 
 use super::addresses::Addresses;
 use super::discovery::Sweeps;
+use crate::config::ClusterConfig;
+use crate::config::key_file::{KeyFile, KeyFileError};
 use crate::core::large;
-use crate::node::config::ClusterConfig;
-use crate::node::key_file::{KeyFile, KeyFileError};
 use crate::wire::message::{self, ClientReply, ClientRequest, GetCopy, Have, Packet};
 use crate::wire::place::Places;
 

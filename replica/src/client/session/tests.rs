@@ -1,6 +1,6 @@
 use super::cutting::SHORT_FOR;
 use super::*;
-use crate::node::config::ClusterConfig;
+use crate::config::ClusterConfig;
 use crate::wire::message::{ClientReply, ReplyStatus};
 use crate::wire::message::{Have, Part};
 use electrode::abi::HEADER_BYTES;

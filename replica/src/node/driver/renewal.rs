@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::Driver;
 use crate::core::About;
 use crate::machine::StateMachine;
-use crate::node::key_file::reload::KeySource;
+use crate::node::key_source::KeySource;
 use crate::node::opening::pace;
 use crate::node::process::Reloads;
 use crate::node::settings::SettingsSource;

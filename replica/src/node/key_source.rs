@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use electrode::Endpoint;
 
-use super::{KeyFile, KeyFileError, KeyIds};
 use crate::client::session::Group;
+use crate::config::key_file::{KeyFile, KeyFileError, KeyIds};
 
 /// Where a replica's keys come from, and which it holds.
 #[derive(Debug)]

@@ -18,7 +18,6 @@
 
 pub mod edit;
 mod parse;
-pub mod reload;
 #[cfg(test)]
 mod tests;
 

@@ -4,7 +4,10 @@
 //! a misspelt timeout that is silently ignored is found out in production.
 
 mod file;
+pub(crate) mod group;
 pub(crate) mod hosts;
+pub(crate) mod key_file;
+mod text;
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -23,7 +26,6 @@ pub use crate::storage::Durability;
 pub use electrode::config::Offloads as OffloadChoice;
 
 use self::hosts::LookUp;
-use super::text;
 use crate::machine::ANSWER_BYTES_MAX;
 use crate::wire::message::TRAVEL_BYTES;
 
@@ -179,7 +181,7 @@ pub enum LogLevel {
 
 impl LogLevel {
     /// As cluster.toml says it.
-    pub(super) fn line(self) -> String {
+    pub(crate) fn line(self) -> String {
         format!("log_level = \"{self:?}\"").to_lowercase()
     }
 }

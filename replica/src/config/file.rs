@@ -15,7 +15,7 @@ use super::{
     PAYLOAD_BYTES_MAX_DEFAULT, PAYLOAD_BYTES_MAX_IPV6, PAYLOAD_BYTES_MIN, QUORUM_WINDOW_DEFAULT,
     STATE_BYTES_MIN, Timeouts, line_of, slot_bytes,
 };
-use crate::node::text::{has_invisible, invisible};
+use crate::config::text::{has_invisible, invisible};
 use electrode::abi;
 
 /// The file as it is written; spans point back to the lines.

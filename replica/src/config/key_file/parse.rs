@@ -13,8 +13,8 @@ use toml::Spanned;
 use zeroize::Zeroizing;
 
 use super::{KeyFile, Secret};
-use crate::node::config::line_of;
-use crate::node::text::{Flaw, invisible};
+use crate::config::line_of;
+use crate::config::text::{Flaw, invisible};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use electrode::abi::MEMBERS_MAX;
 
-use super::config::hosts::{self, LookUp};
-use super::config::{ClusterConfig, ConfigError, MemberSettings};
+use super::hosts::{self, LookUp};
+use super::{ClusterConfig, ConfigError, MemberSettings};
 
 /// What members and clients of a group know of each other: the same for all of them. Its fields are those of
 /// [`ClusterConfig`].
@@ -18,8 +18,8 @@ use super::config::{ClusterConfig, ConfigError, MemberSettings};
 pub struct Group {
     config: ClusterConfig,
     /// Of the member that is started with it.
-    pub(super) state_bytes_max: Option<u64>,
-    pub(super) loss_window: Option<Duration>,
+    pub(crate) state_bytes_max: Option<u64>,
+    pub(crate) loss_window: Option<Duration>,
 }
 
 impl Group {
@@ -33,7 +33,7 @@ impl Group {
         Self::load_with(path.as_ref(), &mut hosts::system)
     }
 
-    pub(super) fn load_with(path: &Path, look_up: &mut LookUp<'_>) -> Result<Self, ConfigError> {
+    pub(crate) fn load_with(path: &Path, look_up: &mut LookUp<'_>) -> Result<Self, ConfigError> {
         let (config, MemberSettings { state_bytes_max, loss_window }) =
             ClusterConfig::load_for_member(path, look_up)?;
         Ok(Self { config, state_bytes_max, loss_window })
