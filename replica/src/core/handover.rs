@@ -17,7 +17,7 @@ use super::{Departure, Intent, NEVER, Replica, Role};
 use crate::machine::StateMachine;
 use crate::wire::message::{ClientRequest, ReplyStatus};
 use electrode::abi::MEMBERS_MAX;
-use electrode::types::View;
+use electrode::types::{ReplicaId, View};
 
 /// Requests that came too late for this leader.
 #[derive(Debug)]
@@ -36,7 +36,7 @@ impl<M: StateMachine> Replica<M> {
     pub fn hand_over(&mut self, now: u64) -> bool {
         self.advance(now);
         let successor = match self.role {
-            Role::Leader(_) => self.successor(),
+            Role::Leader(_) => self.successor(None),
             Role::Freezing(_) | Role::ViewChange(_) => return self.handover.is_none(),
             _ => None,
         };
@@ -51,6 +51,20 @@ impl<M: StateMachine> Replica<M> {
         self.begin_handover(false);
         self.leave_if_drained(view);
         false
+    }
+
+    /// Transfers leadership to `to`, or to any voter, and holds back requests while it catches up. Call this while this replica leads,
+    /// until it returns true: then the successor did not catch up in time, and the transfer is cancelled.
+    pub(crate) fn hand_over_to(&mut self, now: u64, to: Option<ReplicaId>) -> bool {
+        self.advance(now);
+        self.probe_if_idle();
+        self.begin_handover(false);
+        if let Some(view) = self.successor(to) {
+            self.leave_if_drained(view);
+        } else if self.handover.as_ref().is_some_and(|handover| self.now >= handover.leave_at) {
+            self.release_held();
+        }
+        self.handover.is_none()
     }
 
     fn begin_handover(&mut self, by_itself: bool) {
@@ -77,14 +91,14 @@ impl<M: StateMachine> Replica<M> {
             return;
         }
         let own = (self.view < CHANGEABLE).then(|| first_changeable(self.config.me));
-        match own.or_else(|| self.successor()) {
+        match own.or_else(|| self.successor(None)) {
             Some(view) => self.leave_if_drained(view),
             None => self.release_held(),
         }
     }
 
     /// The next view whose leader is there and has everything that is committed.
-    fn successor(&self) -> Option<View> {
+    fn successor(&self, only: Option<ReplicaId>) -> Option<View> {
         let Role::Leader(leader) = &self.role else { return None };
         let recent = self.now.saturating_sub(self.config.step_down_ns);
         let electorate = self.electorate();
@@ -92,7 +106,8 @@ impl<M: StateMachine> Replica<M> {
         let mut views = (1..turns as u64).map(|ahead| View(self.view.0 + ahead));
         views.find(|view| {
             let member = leader_of(*view, self.config.members);
-            electorate.has(member)
+            only.is_none_or(|only| only == member)
+                && electorate.has(member)
                 && leader.resender.holds(member, self.commit)
                 && leader.contact.heard_at(member) >= recent
         })

@@ -73,3 +73,29 @@ fn what_never_commits_holds_up_nothing() {
     assert!(!replica.hand_over(150 * MS));
     assert_eq!(drain(&mut replica), [Action::Freeze]);
 }
+
+#[test]
+fn a_chosen_successor_must_catch_up_in_time() {
+    for catches_up in [true, false] {
+        let mut replica = leading(3);
+        ask(&mut replica, 0, 7, 1, &set("v"));
+        drain(&mut replica);
+        assert!(!replica.hand_over_to(0, Some(id(2))));
+        acked(&mut replica, 1, 1);
+        replica.on_quorum(0, op(1));
+        drain(&mut replica);
+        ask(&mut replica, 0, 8, 1, &set("w"));
+        assert!(!replica.hand_over_to(0, Some(id(2))));
+        assert_eq!(drain(&mut replica), [], "replica 1 is up to date, but was not chosen");
+        if catches_up {
+            acked(&mut replica, 2, 1);
+            assert!(!replica.hand_over_to(0, Some(id(2))));
+            assert_eq!(drain(&mut replica), [Action::Freeze]);
+            replica.on_frozen(0, 0);
+            assert_eq!(replica.view(), View(2));
+        } else {
+            assert!(replica.hand_over_to(150 * MS, Some(id(2))) && replica.is_leading());
+            assert_eq!(redirections(&drain(&mut replica)), [(8, ReplyStatus::NotLeader, 0)]);
+        }
+    }
+}
