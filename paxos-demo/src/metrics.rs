@@ -9,7 +9,20 @@
 //!
 //! It runs on a thread of its own, and asks the replica only when somebody asks here.
 
-pub mod text;
+/// The OpenMetrics text of `/metrics`.
+pub mod text {
+    use electrode_replica::Probes;
+    use electrode_replica::node::vitals::Vitals;
+    use hyper::header::HeaderValue;
+
+    /// Its content type.
+    pub const CONTENT_TYPE: HeaderValue = HeaderValue::from_static(Probes::METRICS_CONTENT_TYPE);
+
+    /// Renders it.
+    pub fn of(vitals: Vitals) -> String {
+        vitals.to_openmetrics()
+    }
+}
 
 use std::convert::Infallible;
 use std::io;
@@ -18,18 +31,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http_body_util::Full;
-use hyper::body::Bytes;
+use hyper::body::{Bytes, Incoming};
 use hyper::header::CONTENT_TYPE;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::sync::{Mutex, Semaphore};
 
-use crate::cli::moment::{Lookout, leader};
-use crate::store::client::Client;
 use crate::store::session::Group;
-use electrode_replica::core::status::RoleName;
 use electrode_replica::node::vitals::Monitor;
+use electrode_replica::{Health, Probes};
 
 /// How long a replica may take for one turn of its loop. A slow disk can hold it up for a while.
 const TURN: Duration = Duration::from_secs(5);
@@ -44,14 +55,6 @@ const CONNECTION: Duration = Duration::from_secs(60);
 /// Pause after a failed accept: without descriptors it fails again at once.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// What the answers are made of.
-struct Context {
-    monitor: Monitor,
-    /// Asks the others; one look at a time.
-    others: Arc<Mutex<Client>>,
-    replica: usize,
-}
-
 /// Serves `listener` until the process ends. The group is reached from the network namespace of the calling thread.
 pub fn serve(
     listener: TcpListener,
@@ -59,14 +62,18 @@ pub fn serve(
     group: Group,
     replica: usize,
 ) -> io::Result<SocketAddr> {
+    serve_probes(listener, Probes::new(monitor, group, replica)?)
+}
+
+/// Serves the probes of any node on `listener` until the process ends.
+pub fn serve_probes(listener: TcpListener, probes: Probes) -> io::Result<SocketAddr> {
     let address = listener.local_addr()?;
     listener.set_nonblocking(true)?;
-    let context = Arc::new(Context { monitor, others: Arc::new(Mutex::new(Client::open(group)?)), replica });
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     std::thread::Builder::new().name("metrics".into()).spawn(move || {
         runtime.block_on(async {
             match tokio::net::TcpListener::from_std(listener) {
-                Ok(listener) => accept(listener, context).await,
+                Ok(listener) => accept(listener, probes).await,
                 Err(error) => tracing::error!("no metrics: {error}"),
             }
         });
@@ -74,7 +81,8 @@ pub fn serve(
     Ok(address)
 }
 
-async fn accept(listener: tokio::net::TcpListener, context: Arc<Context>) {
+async fn accept(listener: tokio::net::TcpListener, probes: Probes) {
+    let checking = Arc::new(Mutex::new(()));
     let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
         let Ok(slot) = Arc::clone(&slots).acquire_owned().await else { return };
@@ -82,12 +90,9 @@ async fn accept(listener: tokio::net::TcpListener, context: Arc<Context>) {
             tokio::time::sleep(ACCEPT_PAUSE).await;
             continue;
         };
-        let context = Arc::clone(&context);
+        let (probes, checking) = (probes.clone(), Arc::clone(&checking));
         tokio::spawn(async move {
-            let answer = service_fn(|request| {
-                let context = Arc::clone(&context);
-                async move { Ok::<_, Infallible>(answer(&request, context).await) }
-            });
+            let answer = service_fn(|request| answer(request, probes.clone(), Arc::clone(&checking)));
             let connection = hyper::server::conn::http1::Builder::new()
                 .timer(TokioTimer::new())
                 .header_read_timeout(QUESTION)
@@ -99,52 +104,42 @@ async fn accept(listener: tokio::net::TcpListener, context: Arc<Context>) {
     }
 }
 
-async fn answer<B>(request: &Request<B>, context: Arc<Context>) -> Response<Full<Bytes>> {
-    if !matches!(*request.method(), Method::GET | Method::HEAD) {
-        return say(StatusCode::METHOD_NOT_ALLOWED, "only GET is supported");
-    }
-    let path = request.uri().path().to_owned();
-    let made = match path.as_str() {
-        "/safe-to-stop" => {
-            let mut others = Arc::clone(&context.others).lock_owned().await;
-            tokio::task::spawn_blocking(move || safe_to_stop(&mut others, context.replica)).await
-        }
-        "/metrics" | "/live" | "/ready" => {
-            tokio::task::spawn_blocking(move || of_the_replica(&path, &context.monitor)).await
-        }
-        _ => return say(StatusCode::NOT_FOUND, "not found: use /metrics, /live, /ready or /safe-to-stop"),
-    };
-    made.unwrap_or_else(|_| say(StatusCode::INTERNAL_SERVER_ERROR, "cannot build the response"))
+async fn answer(
+    request: Request<Incoming>,
+    probes: Probes,
+    checking: Arc<Mutex<()>>,
+) -> Result<Response<Full<Bytes>>, Infallible> {
+    // One safe-to-stop check runs at a time, and the others wait without a thread.
+    let turn = if request.uri().path() == "/safe-to-stop" { Some(checking.lock_owned().await) } else { None };
+    let response = tokio::task::spawn_blocking(move || {
+        let _turn = turn;
+        probe(request.method(), request.uri().path(), &probes)
+    });
+    Ok(response.await.unwrap_or_else(|_| say(StatusCode::INTERNAL_SERVER_ERROR, "cannot build the response")))
 }
 
-fn of_the_replica(path: &str, monitor: &Monitor) -> Response<Full<Bytes>> {
-    let Some(vitals) = monitor.look(TURN) else {
-        return say(StatusCode::SERVICE_UNAVAILABLE, "the replica's event loop does not respond");
-    };
+fn probe(method: &Method, path: &str, probes: &Probes) -> Response<Full<Bytes>> {
+    if !matches!(*method, Method::GET | Method::HEAD) {
+        return say(StatusCode::METHOD_NOT_ALLOWED, "only GET is supported");
+    }
+    let unavailable = |reason: &dyn ToString| say(StatusCode::SERVICE_UNAVAILABLE, &reason.to_string());
     match path {
-        "/live" => say(StatusCode::OK, "running"),
-        "/ready" => match vitals.status.replica.role {
-            RoleName::Leader => say(StatusCode::OK, "leader"),
-            RoleName::Follower if vitals.is_ready() => say(StatusCode::OK, "follower"),
-            RoleName::Follower => say(StatusCode::SERVICE_UNAVAILABLE, "no contact with the leader"),
-            role => say(StatusCode::SERVICE_UNAVAILABLE, &format!("not active in a view: {role:?}")),
+        "/live" | "/ready" => match probes.health(TURN) {
+            Health::Ready(_) | Health::NotReady(_) if path == "/live" => say(StatusCode::OK, "running"),
+            health @ Health::Ready(_) => say(StatusCode::OK, &health.to_string()),
+            health => unavailable(&health),
         },
-        _ => {
-            let mut response = say(StatusCode::OK, &text::of(vitals));
+        "/safe-to-stop" => match probes.safe_to_stop(LOOK) {
+            Ok(()) => say(StatusCode::OK, "this replica is safe to stop"),
+            Err(reason) => unavailable(&reason),
+        },
+        "/metrics" => {
+            let Some(metrics) = probes.metrics(TURN) else { return unavailable(&Health::Unresponsive) };
+            let mut response = say(StatusCode::OK, &metrics);
             response.headers_mut().insert(CONTENT_TYPE, text::CONTENT_TYPE);
             response
         }
-    }
-}
-
-fn safe_to_stop(others: &mut Client, replica: usize) -> Response<Full<Bytes>> {
-    match Lookout::default().wait(others, Some(replica), LOOK) {
-        Ok((statuses, None)) if leader(&statuses).is_none() => {
-            say(StatusCode::SERVICE_UNAVAILABLE, "there is no leader")
-        }
-        Ok((_, None)) => say(StatusCode::OK, "this replica is safe to stop"),
-        Ok((_, Some(obstacle))) => say(StatusCode::SERVICE_UNAVAILABLE, &obstacle),
-        Err(error) => say(StatusCode::SERVICE_UNAVAILABLE, &format!("cannot query the group: {error}")),
+        _ => say(StatusCode::NOT_FOUND, "not found: use /metrics, /live, /ready or /safe-to-stop"),
     }
 }
 

@@ -2,7 +2,7 @@
 //! its own.
 //!
 //! It runs on a thread of its own and talks to the group like any client, over UDP, and to the replica beside it through a
-//! [hatch](electrode_replica::node::hatch), so no client can stop the replica's loop. Requests of one connection are executed in order, and
+//! [local transport](electrode_replica::node::local), so no client can stop the replica's loop. Requests of one connection are executed in order, and
 //! together as far as they are there.
 //!
 //! | file | |
@@ -77,7 +77,7 @@ use self::pipeline::Pipeline;
 use self::remote::{Remote, Room};
 use self::scripts::Scripts;
 use crate::store::session::Group;
-use electrode_replica::node::hatch::Hatch;
+use electrode_replica::node::local::LocalTransport;
 
 /// Descriptors for everything else.
 const OTHER_DESCRIPTORS: u64 = 256;
@@ -111,12 +111,17 @@ impl Server {
         Self::open(Doors { tcp: Some(listener), ..Doors::default() }, group, target, None)
     }
 
-    /// The same for whoever comes in by one of these doors. If member `target` is in this process, `hatch` leads to it.
-    pub fn open(doors: Doors, group: Group, target: usize, hatch: Option<Hatch>) -> io::Result<Self> {
+    /// The same for whoever comes in by one of these doors. If member `target` is in this process, `transport` leads to it.
+    pub fn open(
+        doors: Doors,
+        group: Group,
+        target: usize,
+        transport: Option<LocalTransport>,
+    ) -> io::Result<Self> {
         let address = doors.address()?.unwrap_or_else(|| SocketAddr::from(([0; 4], 0)));
         let mut runtime = tokio::runtime::Builder::new_current_thread();
-        if let Some(hatch) = hatch.clone() {
-            runtime.on_thread_park(move || hatch.ring());
+        if let Some(transport) = transport.clone() {
+            runtime.on_thread_park(move || transport.ring());
         }
         runtime.max_io_events_per_tick(WAVE).event_interval(POLLS_MAX);
         let runtime =
@@ -126,11 +131,11 @@ impl Server {
         let shared = Arc::clone(&closing);
         let thread = std::thread::Builder::new().name("resp".into()).spawn(move || {
             runtime.block_on(async {
-                if let Some(hatch) = hatch.clone() {
-                    tokio::spawn(hatch.hand_out(tokio::task::yield_now));
+                if let Some(transport) = transport.clone() {
+                    tokio::spawn(transport.hand_out(tokio::task::yield_now));
                 }
                 tokio::select! {
-                    result = accept(doors, address, (group, hatch), target, shared) => {
+                    result = accept(doors, address, (group, transport), target, shared) => {
                         if let Err(error) = result {
                             tracing::error!("the Redis front-end has stopped: {error}");
                         }
@@ -168,7 +173,7 @@ impl Drop for Server {
 async fn accept(
     mut doors: Doors,
     address: SocketAddr,
-    (group, hatch): (Group, Option<Hatch>),
+    (group, transport): (Group, Option<LocalTransport>),
     target: usize,
     closing: Arc<Closing>,
 ) -> io::Result<()> {
@@ -178,7 +183,7 @@ async fn accept(
     let connections_max = connections_max(limits.connections);
     let server = Context {
         group: Arc::new(group),
-        hatch,
+        transport,
         budget: connection::budget(limits.input_bytes),
         argument_bytes_max: limits.argument_bytes,
         room: Room::default(),
@@ -272,7 +277,7 @@ fn connections_max(asked: usize) -> usize {
 #[derive(Clone)]
 struct Context {
     group: Arc<Group>,
-    hatch: Option<Hatch>,
+    transport: Option<LocalTransport>,
     budget: Arc<Semaphore>,
     argument_bytes_max: usize,
     room: Room,
@@ -287,10 +292,10 @@ async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
     number: u64,
     _slot: OwnedSemaphorePermit,
 ) {
-    let Context { group, hatch, budget, argument_bytes_max, room, closing, shared } = server;
+    let Context { group, transport, budget, argument_bytes_max, room, closing, shared } = server;
     let remote = match Remote::open(group, shared.replica, room).await {
-        Ok(remote) => match &hatch {
-            Some(hatch) => remote.beside(shared.replica, hatch),
+        Ok(remote) => match &transport {
+            Some(transport) => remote.beside(shared.replica, transport),
             None => remote,
         },
         Err(error) => {

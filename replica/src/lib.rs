@@ -38,4 +38,5 @@ pub use machine::{
 };
 pub use node::driver::Notice;
 pub use node::opening::OpenError;
+pub use node::{Admin, Health, NotSafe, Probes, ReloadError, TransferError};
 pub use node::{Builder, Group, Node, RawNode, Role, Status, Stopped, Watch};

@@ -11,11 +11,11 @@ use electrode_replica::node::config::{ClusterConfig, ConfigError};
 
 use self::next_config::NextConfig;
 use super::backup::{BackupArgs, BackupError, backup, source};
-use super::moment::ANSWER_TIMEOUT;
 use super::reach::{self, ReachError};
 use super::restore::{RestoreArgs, RestoreError, load, restore};
 use crate::store::client::Client;
 use crate::store::session::Group;
+use electrode_replica::node::status_client::ANSWER_TIMEOUT;
 
 /// Between two looks for the new group.
 const PAUSE: Duration = Duration::from_millis(200);

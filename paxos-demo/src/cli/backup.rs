@@ -14,11 +14,11 @@ use electrode_replica::node::key_file::KeyFileError;
 use electrode_replica::node::process::NodeStatus;
 
 use super::backup_file::{Contents, PendingBackup};
-use super::moment::{ANSWER_TIMEOUT, voters};
 use super::reach::{self, ReachError};
 use super::rescue::{RescueError, rescue};
 use crate::store::client::{Client, open_socket};
 use crate::store::session::Group;
+use electrode_replica::node::status_client::{ANSWER_TIMEOUT, voters};
 
 /// Between two lines about how far it is.
 const TELL_EVERY: Duration = Duration::from_secs(2);

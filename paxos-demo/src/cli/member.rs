@@ -12,9 +12,9 @@ use electrode_replica::client::membership::{Change, Member, Membership, Membersh
 use electrode_replica::core::status::RoleName;
 use electrode_replica::node::config::{ClusterConfig, ConfigError};
 
-use super::moment::{ANSWER_TIMEOUT, leader, voters};
 use super::reach::{self, ReachError};
 use crate::store::client::Client;
+use electrode_replica::node::status_client::{ANSWER_TIMEOUT, leader, voters};
 
 /// Options of `member`.
 #[derive(Debug, Args)]

@@ -17,12 +17,12 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
-use super::moment::ANSWER_TIMEOUT;
 use super::stop_replica::StopError;
 use crate::store::client::Client;
 use crate::store::session::Group;
 use electrode_replica::node::config::ClusterConfig;
 use electrode_replica::node::process::Node;
+use electrode_replica::node::status_client::ANSWER_TIMEOUT;
 
 /// A process that is the replica.
 #[derive(Debug)]

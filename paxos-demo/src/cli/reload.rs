@@ -8,7 +8,6 @@ use clap::Args;
 use rustix::process::Signal;
 
 use super::commands::{CommandError, system};
-use super::moment::ANSWER_TIMEOUT;
 use super::proof::{Proven, runs_replica};
 use super::serve::ServeError;
 use super::{EXIT_DONE, EXIT_FAILED, StopError, reach};
@@ -16,6 +15,7 @@ use crate::store::client::Client;
 use crate::store::session::Group;
 use electrode_replica::node::config::ClusterConfig;
 use electrode_replica::node::process::{Node, Reloads};
+use electrode_replica::node::status_client::ANSWER_TIMEOUT;
 
 /// A replica may have to look hosts up first.
 const PATIENCE: Duration = Duration::from_secs(10);

@@ -2,16 +2,15 @@
 
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf, absolute};
-use std::time::Duration;
+use std::sync::Arc;
 
 use electrode::config::{EndpointConfig, TcMechanism};
-use electrode_replica::Maker;
-use electrode_replica::node::opening::{OpenError, Opening};
+use electrode_replica::{Group, OpenError, RawNode, Stopped};
 
 use super::sweeper::Sweeper;
 use crate::cli::privileges::{self, PrivilegeError};
 use crate::cli::{ReplicaArgs, TcChoice};
-use crate::cli::{leave, log};
+use crate::cli::{log, signals};
 use crate::driver::DriverError;
 use crate::redis::Server;
 use crate::redis::certificate::{Certificate, CertificateError};
@@ -19,14 +18,8 @@ use crate::redis::doors::{Doors, Limits, UnixDoor};
 use crate::redis::passwords::{PasswordError, Passwords};
 use crate::replica::StartError;
 use crate::store::KvStore;
-use crate::store::client::Client;
-use crate::store::session::Group;
 use electrode_replica::node::config::{ConfigError, Durability};
 use electrode_replica::node::key_file::KeyFileError;
-use electrode_replica::node::key_file::reload::KeySource;
-use electrode_replica::node::names;
-use electrode_replica::node::settings::SettingsSource;
-use electrode_replica::node::vitals::Monitor;
 use electrode_replica::storage::StorageError;
 
 /// Why a replica did not start, or ended.
@@ -145,7 +138,8 @@ pub enum ServeError {
 /// Runs a replica until SIGTERM, and then until the group can do without it; or until SIGINT.
 pub fn run_replica(args: &ReplicaArgs) -> Result<(), ServeError> {
     log::begin(args.log);
-    let mut config = names::load(&args.config, args.data_dir.as_deref(), |waits| tracing::warn!("{waits}"))?;
+    let mut config =
+        Group::load_when_resolved(&args.config, args.data_dir.as_deref(), |waits| tracing::warn!("{waits}"))?;
     config.durability = args.durability.unwrap_or(config.durability);
     let members = config.replicas.len();
     if usize::from(args.id) >= members {
@@ -167,19 +161,8 @@ pub fn run_replica(args: &ReplicaArgs) -> Result<(), ServeError> {
     }
     // The first touch of a huge page holds commits up for milliseconds. A kernel that cannot turn them off has none.
     let _ = rustix::thread::disable_transparent_huge_pages(true);
-    let signals = leave::catch().map_err(|source| ServeError::Io { what: "signal handler", source })?;
-    let keys = (config.key_file.clone().map(KeySource::on_hangup).transpose())
-        .map_err(|source| ServeError::Io { what: "signal handler", source })?;
-    // All clients of this process share it, and so follow members that move.
-    let reads_at = config.follower_reads.then_some(args.id.into());
-    let group = Group::new(&config).beside(args.id.into()).reading_at(reads_at);
-    let clients = group.clone();
-    // Also where this member asks for none: others may do so already.
-    let keys = keys.map(|keys| keys.with_clients(group.clone()));
-    let settings = SettingsSource::on_hangup(args.config.clone(), config.clone())
-        .map_err(|source| ServeError::Io { what: "signal handler", source })?
-        .with_file_check(args.resp_passwords.clone(), Passwords::check_file)
-        .with_log(log::set_level);
+    let signals = signals::catch().map_err(io_error("signal handler"))?;
+    log::set_level(config.log_level);
     // A socket stays in the namespace in which it was opened: Redis clients are outside.
     let listen = |addr| TcpListener::bind(addr).map_err(|source| ServeError::Listen { addr, source });
     let (resp, resp_tls) = (args.resp.map(listen).transpose()?, args.resp_tls.map(listen).transpose()?);
@@ -199,52 +182,11 @@ pub fn run_replica(args: &ReplicaArgs) -> Result<(), ServeError> {
         certificate.map(|(certificate, key)| Certificate::load(certificate, key)).transpose()?;
     let unix = args.resp_unix.as_deref().filter(|path| !awaits_data_dir(path, args.data_dir.as_deref()));
     let unix = unix.map(listen_at).transpose()?;
-    let others = (config.durability == Durability::Memory).then(|| Client::open(group.clone())).transpose();
-    let leave = others
-        .and_then(|others| leave::attend(signals, args.id.into(), others))
-        .map_err(|source| ServeError::Io { what: "signal handler", source })?;
-    // A namespace of its own is a virtual host, and the others have theirs beside it.
-    let opening = Opening::new(config.clone(), args.id)
-        .answers_again(true)
-        .bootstrap(args.bootstrap)
-        .replaces_lost(args.replace)
-        .without_missing(args.without_missing)
-        .keys(keys)
-        .one_machine(args.netns.is_some());
-    let opening = match &args.data_dir {
-        Some(dir) => opening.data_dir(dir),
-        None => opening,
-    };
-    let opening = match &args.kernel_logs {
-        Some(dir) => opening.kernel_logs(dir),
-        None => opening,
-    };
-    let opened = opening
-        .endpoint(endpoint_choices(args))
-        .open()
-        .map_err(|error| refused(error, args.data_dir.as_deref()))?;
-    if let Some(Err(error)) = args.data_dir.as_deref().map(|dir| names::remember(&config, dir)) {
-        tracing::warn!("cannot save the resolved member addresses: {error}");
-    }
-    for warning in opened.warnings() {
-        tracing::warn!(replica = args.id, "{warning}");
-    }
-    tracing::info!("replica {} on {}: {}", args.id, opened.endpoint().local_addr(), opened.choice());
-    if let Some(keys) = opened.keys() {
-        tracing::info!("keys: {}", keys.held());
-    }
-    // What is to come goes through descriptors, mapped maps and the guard of a clsact filter.
-    electrode::privileges::drop_all()?;
-    let _sweeper = Sweeper::start().map_err(|source| ServeError::Io { what: "starting a thread", source })?;
-    let mut driver = opened.into_driver(Maker::<KvStore>::default()).map_err(|error| refused(error, None))?;
-    driver.leaves_as(leave.said);
-    driver.guide(clients);
-    driver.follow_settings(settings);
+    let _sweeper = Sweeper::start().map_err(io_error("starting a thread"))?;
+    let is_volatile = config.durability == Durability::Memory;
+    let node = start_node(args, config).map_err(|error| refused(error, args.data_dir.as_deref()))?;
     if let Some(listener) = metrics {
-        let monitor = Monitor::default();
-        driver.show(monitor.clone());
-        crate::metrics::serve(listener, monitor, group.clone(), usize::from(args.id))
-            .map_err(|source| ServeError::Io { what: "serving metrics", source })?;
+        crate::metrics::serve_probes(listener, node.probes().clone()).map_err(io_error("serving metrics"))?;
     }
     let unix = match (unix, &args.resp_unix) {
         (None, Some(path)) => Some(listen_at(path)?),
@@ -257,15 +199,57 @@ pub fn run_replica(args: &ReplicaArgs) -> Result<(), ServeError> {
     };
     let doors = Doors { tcp: resp, tls: resp_tls.zip(certificate), unix, passwords, limits };
     let is_open = doors.tcp.is_some() || doors.tls.is_some() || doors.unix.is_some();
-    let look_for = Duration::from_micros(config.timeouts.busy_poll_us);
-    let hatch = if is_open { Some(driver.open_hatch(look_for)?) } else { None };
-    let resp = is_open
-        .then(|| Server::open(doors, group, usize::from(args.id), hatch))
-        .transpose()
-        .map_err(|source| ServeError::Io { what: "starting the Redis front-end", source })?;
-    let mut driver = driver.run_shared(&leave.stop)?;
-    driver.serve_until(|| resp.as_ref().is_none_or(Server::close), &leave.hurry)?;
-    Ok(driver.depart(&leave.hurry)?)
+    let (transport, group) = node.local_transport();
+    let resp = is_open.then(|| Server::open(doors, group.clone(), args.id.into(), Some(transport)));
+    let resp = resp.transpose().map_err(io_error("starting the Redis front-end"))?;
+
+    let (admin, handle) = (node.admin().clone(), signals.handle());
+    let attend = move || {
+        // A replica that started alone may have peers by now.
+        let must_wait = || is_volatile && group.members().len() > 1;
+        signals::handle(signals, &admin, must_wait, || resp.as_ref().is_none_or(Server::close));
+        admin.abort();
+    };
+    let thread = std::thread::Builder::new().name("signals".into()).spawn(attend);
+    let thread = thread.map_err(io_error("signal handler"))?;
+    let stopped = node.join().wait();
+    handle.close();
+    let _ = thread.join();
+    match stopped.map_err(|stopped| Arc::into_inner(stopped).expect("the node had one handle")) {
+        Ok(()) => Ok(()),
+        Err(Stopped::Failed(error)) => Err(error.into()),
+        // The panic hook has printed it already.
+        Err(panic) => std::panic::resume_unwind(Box::new(panic.to_string())),
+    }
+}
+
+fn start_node(args: &ReplicaArgs, config: Group) -> Result<RawNode, OpenError> {
+    let passwords = args.resp_passwords.clone();
+    let mut builder = RawNode::builder(config, args.id, KvStore::default)
+        .answers_again(true)
+        .bootstrap(args.bootstrap)
+        .replaces_lost(args.replace)
+        .without_missing(args.without_missing)
+        // A replica with its own namespace runs on a virtual host, next to the others.
+        .one_machine(args.netns.is_some())
+        .endpoint(endpoint_choices(args))
+        .drop_privileges(true)
+        .config_file(&args.config)
+        .on_reload(move |config| {
+            log::set_level(config.log_level);
+            passwords.as_deref().and_then(Passwords::check_file)
+        });
+    if let Some(dir) = &args.data_dir {
+        builder = builder.data_dir(dir);
+    }
+    if let Some(dir) = &args.kernel_logs {
+        builder = builder.kernel_logs(dir);
+    }
+    builder.start()
+}
+
+fn io_error(what: &'static str) -> impl FnOnce(std::io::Error) -> ServeError {
+    move |source| ServeError::Io { what, source }
 }
 
 fn listen_at(path: &Path) -> Result<UnixDoor, ServeError> {

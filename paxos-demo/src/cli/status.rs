@@ -5,12 +5,13 @@ use std::time::{Duration, Instant};
 use clap::ValueEnum;
 
 use super::commands::{CommandError, system};
-use super::moment::{ANSWER_TIMEOUT, Lookout, voters};
 use super::{EXIT_DONE, EXIT_FAILED};
 use crate::store::client::Client;
 use electrode_replica::core::status::{RoleName, Status};
 use electrode_replica::node::config::ClusterConfig;
 use electrode_replica::node::process::NodeStatus;
+use electrode_replica::node::safe_to_stop::StopCheck;
+use electrode_replica::node::status_client::{ANSWER_TIMEOUT, voters};
 
 /// How long a moment is waited for if nobody says.
 const WAIT: Duration = Duration::from_secs(60);
@@ -35,13 +36,15 @@ pub(super) fn status(
     wait: Option<Moment>,
     timeout: Option<Duration>,
 ) -> Result<u8, CommandError> {
-    let (deadline, mut lookout) = (Instant::now() + timeout.unwrap_or(WAIT), Lookout::default());
+    let (deadline, mut check) = (Instant::now() + timeout.unwrap_or(WAIT), StopCheck::default());
     let (config, statuses, obstacle) = loop {
         let (config, mut client) = locate()?;
         let left = deadline.saturating_duration_since(Instant::now());
         let look = match wait {
             None => client.statuses(timeout.unwrap_or(ANSWER_TIMEOUT)).map(|statuses| (statuses, None)),
-            Some(Moment::Safe) => lookout.wait(&mut client, None, left.min(LOCATE_AGAIN)),
+            Some(Moment::Safe) => {
+                client.status_client().and_then(|client| check.wait(&client, None, left.min(LOCATE_AGAIN)))
+            }
         };
         let (statuses, obstacle) = look.map_err(system("query the status"))?;
         if obstacle.is_none() || Instant::now() >= deadline {

@@ -9,13 +9,13 @@ use clap::Args;
 use rustix::process::Signal;
 
 use super::commands::{CommandError, system};
-use super::moment::{Lookout, can_go_on, voters};
 use super::proof::Proven;
 use super::reach;
 use super::serve::ServeError;
-use crate::store::client::Client;
 use crate::store::session::Group;
 use electrode_replica::node::config::{ClusterConfig, Durability};
+use electrode_replica::node::safe_to_stop::{StopCheck, has_quorum_without};
+use electrode_replica::node::status_client::{StatusClient, voters};
 
 /// How long the others may take to show that they have everything. Under load a single look finds one that is a packet behind.
 const LOOKS: Duration = Duration::from_secs(2);
@@ -124,26 +124,26 @@ pub(super) fn stop(args: &StopArgs) -> Result<(), CommandError> {
     reach::enter(args.netns.as_deref(), &args.config, &config)?;
     let config = reach::as_it_is(&config);
     let address = config.replicas[id];
-    let mut client = Client::open(Group::with_key_of(&config)?).map_err(system("open a socket"))?;
-    let mut lookout = Lookout::default();
-    let (mut statuses, _) = lookout.look(&mut client, Some(id)).map_err(system("query the status"))?;
+    let client = StatusClient::open(Group::with_key_of(&config)?).map_err(system("open a socket"))?;
+    let mut check = StopCheck::default();
+    let (mut statuses, _) = check.round(&client, Some(id)).map_err(system("query the status"))?;
     let said = statuses[id].as_ref().ok_or(StopError::Silent { id, address })?;
     let process = Proven::find(&config, id, &said.node)?;
 
     let is_spared = !args.force && config.durability == Durability::Memory;
     // A quorum that responds may still make no progress, which takes more than one round to see.
-    let seems_safe = can_go_on(&statuses, &voters(&statuses, config.voters()), &[], id);
+    let seems_safe = has_quorum_without(&statuses, &voters(&statuses, config.voters()), &[], id);
     let mut obstacle = None;
     if is_spared || seems_safe && !args.force {
-        (statuses, obstacle) =
-            lookout.wait(&mut client, Some(id), LOOKS).map_err(system("query the status"))?;
+        (statuses, obstacle) = check.wait(&client, Some(id), LOOKS).map_err(system("query the status"))?;
     }
     if is_spared && let Some(obstacle) = obstacle {
-        return Err(StopError::Needed { id, obstacle }.into());
+        return Err(StopError::Needed { id, obstacle: obstacle.to_string() }.into());
     }
     let voters = voters(&statuses, config.voters());
-    if voters.contains(&id) && !can_go_on(&statuses, &voters, lookout.stalled(), id) {
-        let reason = obstacle.as_deref().unwrap_or("the remaining voters are not a quorum");
+    if voters.contains(&id) && !has_quorum_without(&statuses, &voters, check.stalled(), id) {
+        let reason =
+            obstacle.map_or("the remaining voters are not a quorum".into(), |reason| reason.to_string());
         println!("The group is unavailable until replica {id} is back: {reason}.");
         if config.durability == Durability::Memory && args.force {
             println!(
@@ -157,12 +157,12 @@ pub(super) fn stop(args: &StopArgs) -> Result<(), CommandError> {
     let has_ended = |patience| process.has_ended(patience).map_err(system("wait for the replica to exit"));
     if is_spared && !has_ended(LOOKS)? {
         // Another one may have left since.
-        let (_, obstacle) = lookout.wait(&mut client, Some(id), LOOKS).map_err(system("query the status"))?;
+        let (_, obstacle) = check.wait(&client, Some(id), LOOKS).map_err(system("query the status"))?;
         if let Some(obstacle) = obstacle {
-            // See `leave::TAKEN_BACK`.
+            // See `signals::CANCEL`.
             process.signal(Signal::URG).map_err(system("signal the replica"))?;
             if !has_ended(LOOKS)? {
-                return Err(StopError::Needed { id, obstacle }.into());
+                return Err(StopError::Needed { id, obstacle: obstacle.to_string() }.into());
             }
         }
     }

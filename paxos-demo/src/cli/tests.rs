@@ -81,7 +81,7 @@ fn the_unit_starts_a_replica_and_lets_it_leave() {
         };
         assert_eq!((replica.id, replica.bootstrap), (2, !first_start.is_empty()));
     }
-    assert!(value("TimeoutStopSec").parse::<u64>().unwrap() > super::leave::PATIENCE.as_secs());
+    assert!(value("TimeoutStopSec").parse::<u64>().unwrap() > super::signals::STOP_TIMEOUT.as_secs());
 }
 
 #[test]

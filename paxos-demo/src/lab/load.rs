@@ -6,7 +6,6 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use self::report::{LoadReport, Window, counts};
-use crate::cli::moment::{leader, voters};
 use crate::cli::reach::{self, ReachError};
 use crate::cli::stop::Stop;
 use crate::cli::{BackendChoice, EXIT_DONE, EXIT_FAILED, EXIT_USAGE, LoadArgs};
@@ -25,6 +24,7 @@ use crate::store::session::{Group, random_id};
 use crate::store::{Command, Strings};
 use electrode_replica::node::config::{ClusterConfig, ConfigError};
 use electrode_replica::node::key_file::KeyFileError;
+use electrode_replica::node::status_client::{leader, voters};
 
 /// How the keys begin that it writes.
 pub const PREFIX: &str = "electrode-load:";

@@ -10,11 +10,11 @@ use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
 use tokio::time::Sleep;
 
 use crate::store::KvStore;
-use crate::store::client::{open_socket, passing};
+use crate::store::client::{is_passing, open_socket};
 use crate::store::session::{Group, RequestError, Session, Step, random_id};
 use electrode_replica::Verb;
 use electrode_replica::client::session::Commands;
-use electrode_replica::node::hatch::{Hatch, Place};
+use electrode_replica::node::local::{LocalClient, LocalTransport};
 use electrode_replica::node::process::NodeStatus;
 use electrode_replica::wire::message::Packet;
 
@@ -70,7 +70,7 @@ pub struct Remote {
     local: Option<(usize, Session)>,
     socket: UdpSocket,
     /// The member that is in this process, and the way to it.
-    near: Option<(usize, Place)>,
+    near: Option<(usize, LocalClient)>,
     buffer: Box<[u8; DATAGRAM_BYTES]>,
     /// One for all requests: putting it off costs nothing, while a new one wakes the runtime.
     timer: Pin<Box<Sleep>>,
@@ -101,10 +101,10 @@ impl Remote {
         })
     }
 
-    /// The same, that reaches `member` through its hatch.
+    /// The same, that reaches `member` through the local transport.
     #[must_use]
-    pub fn beside(self, member: usize, hatch: &Hatch) -> Self {
-        Self { session: self.session.beside(member), near: Some((member, hatch.place())), ..self }
+    pub fn beside(self, member: usize, transport: &LocalTransport) -> Self {
+        Self { session: self.session.beside(member), near: Some((member, transport.place())), ..self }
     }
 
     /// Whether reads are answered by a member from what it has, however old.
@@ -226,7 +226,7 @@ impl Remote {
                 received = socket.recv(&mut buffer[..]) => match received {
                     Ok(length) => group.parse(&buffer[..length]),
                     Err(error) => {
-                        if passing(Err::<(), _>(error)).is_err() {
+                        if !is_passing(&error) {
                             tokio::time::sleep_until(until.into()).await;
                         }
                         None
@@ -247,7 +247,7 @@ impl Remote {
 }
 
 /// The next reply of the member that is in this process.
-async fn near_reply(near: &mut Option<(usize, Place)>) -> Vec<u8> {
+async fn near_reply(near: &mut Option<(usize, LocalClient)>) -> Vec<u8> {
     match near {
         Some((_, place)) => place.receive().await,
         None => std::future::pending().await,

@@ -1,20 +1,17 @@
 //! A synchronous client: one session over one socket, for the command line and for tests.
 
 use std::io;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::UdpSocket;
 use std::time::{Duration, Instant};
 
 pub(crate) use electrode_replica::client::is_passing;
+pub use electrode_replica::client::socket::open_socket;
+use electrode_replica::client::socket::{ignore_transient, receive};
 
-use crate::store::session::{CommandTooLong, Group, RequestError, Session, Step, random_id};
+use crate::store::session::{CommandTooLong, Group, RequestError, Session, Step};
 use crate::store::{Command, CommandError, Outcome};
 use electrode_replica::node::process::NodeStatus;
-use electrode_replica::wire::message::Packet;
-
-/// Pause between two status requests to a replica that does not answer.
-const STATUS_RETRY: Duration = Duration::from_millis(20);
-/// How long a status without counters is not enough.
-const COUNTERS_PATIENCE: Duration = Duration::from_millis(200);
+use electrode_replica::node::status_client::StatusClient;
 
 /// Why a request failed.
 #[derive(Debug, thiserror::Error)]
@@ -43,19 +40,6 @@ pub struct Client {
     group: Group,
     session: Session,
     buffer: Box<[u8; 2048]>,
-}
-
-/// A socket of the members' family, from which all of them can be reached.
-pub fn open_socket(group: &Group) -> io::Result<UdpSocket> {
-    let any: SocketAddr = match group.members().first() {
-        Some(address) if address.is_ipv6() => (Ipv6Addr::UNSPECIFIED, 0).into(),
-        _ => (Ipv4Addr::UNSPECIFIED, 0).into(),
-    };
-    // An IPv6 address may not be there yet.
-    group.from().map_or_else(
-        || UdpSocket::bind(any),
-        |own| UdpSocket::bind((own, 0)).or_else(|_| UdpSocket::bind(any)),
-    )
 }
 
 impl Client {
@@ -125,7 +109,7 @@ impl Client {
                 Step::Failed(error) => return Err(error.into()),
                 Step::Done => unreachable!("only a reply completes a request"),
             };
-            let Some(length) = self.receive(wait_until)? else { continue };
+            let Some(length) = receive(&self.socket, &mut *self.buffer, wait_until)? else { continue };
             let Some(packet) = self.group.parse(&self.buffer[..length]) else { continue };
             match self.session.on_packet(&self.group, &packet, Instant::now()) {
                 Step::Done => return Ok(self.session.take_result(&packet)),
@@ -138,87 +122,18 @@ impl Client {
 
     fn send_request(&self) -> io::Result<()> {
         let target = self.group.members()[self.session.target()];
-        self.session.packets().try_for_each(|packet| passing(self.socket.send_to(packet, target)))
-    }
-
-    /// A datagram, if one comes in time.
-    fn receive(&mut self, until: Instant) -> io::Result<Option<usize>> {
-        let wait = until.saturating_duration_since(Instant::now()).max(Duration::from_millis(1));
-        self.socket.set_read_timeout(Some(wait))?;
-        match self.socket.recv(&mut self.buffer[..]) {
-            Ok(length) => Ok(Some(length)),
-            Err(error) => passing(Err::<(), _>(error)).map(|()| None),
-        }
+        self.session
+            .packets()
+            .try_for_each(|packet| ignore_transient(self.socket.send_to(packet, target)).map(drop))
     }
 
     /// Asks every replica how it is; `None` for those that do not answer within `timeout`.
     pub fn statuses(&mut self, timeout: Duration) -> io::Result<Vec<Option<NodeStatus>>> {
-        self.statuses_with(timeout, random_id(), |_| false, |_, _| ())
+        self.status_client()?.statuses(timeout)
     }
 
-    /// Like [`Self::statuses`], with the caller's nonce. `inspect` sees the JSON of each status that is kept.
-    /// Once the statuses are `sufficient`, the remaining members get only a short grace period.
-    pub(crate) fn statuses_with(
-        &mut self,
-        timeout: Duration,
-        nonce: u64,
-        sufficient: impl Fn(&[Option<NodeStatus>]) -> bool,
-        mut inspect: impl FnMut(&NodeStatus, &[u8]),
-    ) -> io::Result<Vec<Option<NodeStatus>>> {
-        let members = self.group.members().to_vec();
-        // The nonce tells the replies of this round, and who each is from: addresses can be rewritten on the way.
-        let base = nonce & !0xff;
-        let mut found: Vec<Option<NodeStatus>> = vec![None; members.len()];
-        let mut packet = Vec::new();
-        let deadline = Instant::now() + timeout;
-        let (mut send_at, mut times) = (Instant::now(), 0);
-        // A long question that is late may still bring the counters that the answer to a short one leaves out.
-        let patience = send_at + COUNTERS_PATIENCE;
-        loop {
-            let now = Instant::now();
-            let is_missing = |status: &Option<NodeStatus>| {
-                let is_all = |status: &NodeStatus| status.node.has_counters() || status.node.is_short;
-                status.as_ref().is_none_or(|status| !is_all(status) && now < patience)
-            };
-            if now >= deadline || !found.iter().any(is_missing) || now >= patience && sufficient(&found) {
-                break;
-            }
-            if now >= send_at {
-                for (index, address) in members.iter().enumerate().filter(|(i, _)| is_missing(&found[*i])) {
-                    let nonce = base | index as u64;
-                    if times % 2 == 0 {
-                        self.group.encode_status_request(nonce, &mut packet);
-                    } else {
-                        self.group.encode_short_status_request(nonce, &mut packet);
-                    }
-                    passing(self.socket.send_to(&packet, address))?;
-                }
-                (send_at, times) = (now + STATUS_RETRY, times + 1);
-            }
-            let Some(length) = self.receive(send_at.min(deadline))? else { continue };
-            if let Some(Packet::StatusReply { nonce, json }) = self.group.parse(&self.buffer[..length])
-                && nonce & !0xff == base
-                && let Some(slot) = found.get_mut((nonce & 0xff) as usize)
-            {
-                let status: NodeStatus = serde_json::from_slice(json).map_err(|error| {
-                    io::Error::new(io::ErrorKind::InvalidData, format!("status reply: {error}"))
-                })?;
-                // Another one may have moved to that address.
-                let is_meant = u64::from(status.replica.id.0) == nonce & 0xff;
-                if is_meant && (slot.is_none() || status.node.has_counters() || status.node.is_short) {
-                    inspect(&status, json);
-                    *slot = Some(status);
-                }
-            }
-        }
-        Ok(found)
-    }
-}
-
-/// Whatever passes is no failure.
-pub(crate) fn passing<T>(result: io::Result<T>) -> io::Result<()> {
-    match result {
-        Err(error) if !is_passing(&error) => Err(error),
-        _ => Ok(()),
+    /// A status client on the same socket, and so in the same network namespace.
+    pub(crate) fn status_client(&mut self) -> io::Result<StatusClient> {
+        Ok(StatusClient::over(self.socket.try_clone()?, self.group.clone()))
     }
 }

@@ -8,9 +8,9 @@ use std::time::Instant;
 
 use electrode::abi::HEADER_BYTES;
 
-use super::desk::Request;
 use super::handout::{Answer, hand_out};
 use super::packets::Packets;
+use super::queue::Request;
 use super::session::{CommandTooLong, Group, Session, Step};
 use super::{Reason, WriteError};
 use crate::machine::Verb;
@@ -111,20 +111,15 @@ impl Calls {
         self.look_at = Some(self.look_at.map_or(at, |look_at| look_at.min(at)));
     }
 
-    /// Whether this session is one of ours.
-    pub fn knows(&self, session: u64) -> bool {
-        self.by_session.contains_key(&session)
-    }
-
-    /// Something arrived, for one of our sessions or for somebody else.
-    pub fn on_packet(&mut self, packet: &Packet<'_>, now: Instant) {
+    /// Handles a response. Returns whether it was for one of these sessions.
+    pub fn on_packet(&mut self, packet: &Packet<'_>, now: Instant) -> bool {
         let session = match packet {
             Packet::Reply(reply) => reply.client,
             Packet::Have(have) => have.client,
             Packet::Part(part) => part.client,
-            _ => return,
+            _ => return false,
         };
-        let Some(&index) = self.by_session.get(&session) else { return };
+        let Some(&index) = self.by_session.get(&session) else { return false };
         let session = &mut self.lines[index].session;
         match session.on_packet(&self.group, packet, now) {
             Step::Send => self.send(index),
@@ -136,6 +131,7 @@ impl Calls {
             }
             Step::Failed(error) => self.finish(index, Err(error.into())),
         }
+        true
     }
 
     /// Time passed.
@@ -198,13 +194,6 @@ impl Calls {
         hand_out(&mut self.answered);
     }
 
-    /// Turns down what was never begun.
-    pub fn refuse(&mut self, request: Request, reason: &str) {
-        let error = WriteError::NotApplied(Reason::Stopped(reason.to_owned()));
-        // Nobody waits for it any more.
-        let _ = request.answer.send((Err(error), None));
-    }
-
     /// Nothing more will be sent or heard: every call under way ends, and says what is known of it.
     pub fn stop(&mut self, reason: &str) {
         for index in 0..self.lines.len() {
@@ -226,7 +215,7 @@ mod tests {
 
     use super::*;
     use crate::client::Ticket;
-    use crate::client::desk::{Desk, Job};
+    use crate::client::queue::Consumer;
     use crate::wire::message::{ClientReply, ReplyStatus};
     use electrode::types::{ReplicaId, View};
 
@@ -235,14 +224,13 @@ mod tests {
     fn a_ticket_that_is_used_again_hears_its_answer() {
         let group = Group::new(&crate::Group::loopback(3).unwrap());
         let (mut calls, now) = (Calls::new(group, 0), Instant::now());
-        let (desk, jobs) = Desk::new(10).unwrap();
+        let mut consumer = Consumer::new(10).unwrap();
         let ticket = Ticket { session: 7, number: 1 };
-        let begin = |calls: &mut Calls, ticket| {
-            let desk = desk.clone();
-            let mut call = Box::pin(async move { desk.ask(Verb::Write, vec![1], ticket).await });
+        let mut begin = |calls: &mut Calls, ticket| {
+            let mut call = Box::pin(consumer.queue.clone().submit(Verb::Write, vec![1], ticket));
             let mut context = Context::from_waker(Waker::noop());
             assert!(call.as_mut().poll(&mut context).is_pending());
-            let Ok(Job::Request(request)) = jobs.try_recv() else { panic!("a request") };
+            let request = consumer.take().0.next().unwrap();
             calls.begin(request, now);
             call
         };
@@ -250,8 +238,7 @@ mod tests {
             let (status, leader, view) = (ReplyStatus::Ok, ReplicaId(0), View(0));
             let reply =
                 ClientReply { status, leader, view, client: session, request, attempt: 1, result: b"" };
-            assert!(calls.knows(session));
-            calls.on_packet(&Packet::Reply(reply), now);
+            assert!(calls.on_packet(&Packet::Reply(reply), now));
             calls.wake_callers();
         };
         let first = begin(&mut calls, Some(ticket));
@@ -265,7 +252,7 @@ mod tests {
         assert_eq!(pollster::block_on(first), Ok(vec![]));
         assert_eq!(pollster::block_on(other), Ok(vec![]));
         assert_eq!(pollster::block_on(second), Ok(vec![]));
-        assert!(!calls.knows(7), "its line has another session");
+        assert!(!calls.by_session.contains_key(&7), "its line has another session");
         drop(third);
     }
 }

@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 
 use electrode::types::OpNumber;
 
-use super::is_passing;
 use super::session::{Group, random_id};
+use super::socket::{ignore_transient, receive};
 use crate::core::snapshot::{self, SnapshotError};
 use crate::wire::message::{CopyPart, GetCopy, Packet};
 
@@ -78,7 +78,7 @@ pub fn copy_state(
             return Err(CopyError::NotWritten(member));
         }
         copy.ask()?;
-        let Some(length) = receive(socket, &mut buffer)? else { continue };
+        let Some(length) = receive(socket, &mut buffer, Instant::now() + RETRY)? else { continue };
         if let Some(Packet::Copy(part)) = group.parse(&buffer[..length])
             && part.nonce == copy.nonce
         {
@@ -92,15 +92,6 @@ pub fn copy_state(
     file.sync_all()?;
     snapshot::verify(file, copy.progress.total_bytes)??;
     Ok(copy.progress)
-}
-
-fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result<Option<usize>> {
-    socket.set_read_timeout(Some(RETRY))?;
-    match socket.recv(buffer) {
-        Ok(length) => Ok(Some(length)),
-        Err(error) if is_passing(&error) => Ok(None),
-        Err(error) => Err(error),
-    }
 }
 
 /// One that is under way.
@@ -154,10 +145,7 @@ impl<'a> Transfer<'a> {
             *due = now + RETRY;
             let question = GetCopy { nonce, op, oldest, offset: *offset, bytes: 0 };
             self.group.encode_get_copy(question, &mut self.packet);
-            match self.socket.send_to(&self.packet, self.group.members()[self.member]) {
-                Err(error) if !is_passing(&error) => return Err(error),
-                _ => {}
-            }
+            ignore_transient(self.socket.send_to(&self.packet, self.group.members()[self.member]))?;
         }
         Ok(())
     }

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 
 use super::WriteError;
-use super::desk::Request;
+use super::queue::{Request, lock};
 
 /// What a request comes to.
 pub(crate) type Answer = Result<Vec<u8>, WriteError>;
@@ -34,7 +34,7 @@ impl Handout {
     /// Hands out until nothing is left.
     pub fn go_on(self: &Arc<Self>) {
         // The lock is free while somebody is woken.
-        let next = || self.0.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).pop_front();
+        let next = || lock(&self.0).pop_front();
         while let Some((request, answer)) = next() {
             // Nobody waits for it any more.
             let _ = request.answer.send((answer, Some(Arc::clone(self))));
@@ -46,18 +46,16 @@ impl Handout {
 mod tests {
     use std::pin::Pin;
     use std::sync::atomic::{AtomicU8, Ordering};
-    use std::sync::mpsc::Receiver;
     use std::task::{Context, Poll, Wake, Waker};
 
-    use super::super::desk::{Desk, Job};
+    use super::super::queue::Consumer;
     use super::*;
     use crate::machine::Verb;
 
     type Caller = Pin<Box<dyn Future<Output = Answer> + Send>>;
 
-    fn ask(desk: &Desk) -> Caller {
-        let desk = desk.clone();
-        Box::pin(async move { desk.ask(Verb::Write, Vec::new(), None).await })
+    fn ask(consumer: &Consumer) -> Caller {
+        Box::pin(consumer.queue.clone().submit(Verb::Write, Vec::new(), None))
     }
 
     fn poll(caller: &mut Caller, waker: &Waker) -> Poll<Answer> {
@@ -65,12 +63,8 @@ mod tests {
     }
 
     /// All that were asked, each with its number as the answer.
-    fn answered(jobs: &Receiver<Job>) -> Vec<(Request, Answer)> {
-        let request = |job| match job {
-            Job::Request(request) => request,
-            Job::Look { .. } => unreachable!("nobody looks"),
-        };
-        jobs.try_iter().map(request).zip((0..).map(|number| Ok(vec![number]))).collect()
+    fn answered(consumer: &mut Consumer) -> Vec<(Request, Answer)> {
+        consumer.take().0.zip((0..).map(|number| Ok(vec![number]))).collect()
     }
 
     /// A caller that goes on within the call that wakes it, as if it had taken the CPU.
@@ -90,26 +84,26 @@ mod tests {
 
     #[test]
     fn whoever_is_woken_hands_out_the_rest() {
-        let (desk, jobs) = Desk::new(10).unwrap();
+        let mut consumer = Consumer::new(10).unwrap();
         let done = Arc::new(AtomicU8::new(0));
         for _ in 0..4 {
             let eager = Arc::new(Eager { caller: Mutex::new(None), done: Arc::clone(&done) });
-            let mut caller = ask(&desk);
+            let mut caller = ask(&consumer);
             assert!(poll(&mut caller, &Arc::clone(&eager).into()).is_pending());
             *eager.caller.lock().unwrap() = Some(caller);
         }
-        hand_out(&mut answered(&jobs));
+        hand_out(&mut answered(&mut consumer));
         assert_eq!(done.load(Ordering::Relaxed), 4);
     }
 
     #[test]
     fn who_is_gone_takes_nothing_from_the_others() {
-        let (desk, jobs) = Desk::new(10).unwrap();
-        let mut callers = [ask(&desk), ask(&desk), ask(&desk)];
+        let mut consumer = Consumer::new(10).unwrap();
+        let mut callers = [ask(&consumer), ask(&consumer), ask(&consumer)];
         callers.iter_mut().for_each(|caller| assert!(poll(caller, Waker::noop()).is_pending()));
         let [gone, mut second, mut third] = callers;
         drop(gone);
-        hand_out(&mut answered(&jobs));
+        hand_out(&mut answered(&mut consumer));
         assert_eq!(poll(&mut third, Waker::noop()), Poll::Ready(Ok(vec![2])));
         assert_eq!(poll(&mut second, Waker::noop()), Poll::Ready(Ok(vec![1])));
     }

@@ -3,20 +3,19 @@
 use std::fmt;
 use std::io;
 use std::marker::PhantomData;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::UdpSocket;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::Receiver;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
-use super::bell::Listener;
 use super::calls::Calls;
-use super::desk::{Counter, Desk, Job, wait_for};
+use super::queue::{Consumer, Queue, join};
 use super::rows::Rows;
 use super::session::Group as Members;
+use super::socket::{is_passing, open_socket};
 use super::{Call, Reason, Ticket, WriteError, verbs};
 use crate::app::App;
 use crate::config::group::Group;
@@ -24,7 +23,7 @@ use crate::machine::Verb;
 
 /// Requests that are under way at a time.
 const REQUESTS_MAX: usize = 1024;
-/// Datagrams, and wishes of callers, taken between two looks at the others.
+/// Datagrams that are received between two polls of the queue.
 const BURST: usize = 64;
 
 /// A client of a replicated [`App`]: the requests of a [`Node`](crate::Node), from outside the group.
@@ -55,22 +54,22 @@ impl<A: App> Client<A> {
 
     /// Has a command executed: exactly once, whoever leads.
     pub fn write(&self, command: A::Command) -> Call<A::Answer, WriteError> {
-        verbs::write::<A>(&self.raw.0.desk, &command, None)
+        verbs::write::<A>(&self.raw.0.queue, &command, None)
     }
 
     /// [`Self::write`], exactly once also if this process ends and its next life repeats it.
     pub fn write_as(&self, ticket: Ticket, command: A::Command) -> Call<A::Answer, WriteError> {
-        verbs::write::<A>(&self.raw.0.desk, &command, Some(ticket))
+        verbs::write::<A>(&self.raw.0.queue, &command, Some(ticket))
     }
 
     /// The first [`Ticket`] of a new session.
     pub fn session(&self) -> Call<Ticket, WriteError> {
-        verbs::session(&self.raw.0.desk)
+        verbs::session(&self.raw.0.queue)
     }
 
     /// Asks a question. The answer holds everything that was answered before.
     pub fn read(&self, query: A::Query) -> Call<A::Answer, Reason> {
-        verbs::read::<A>(&self.raw.0.desk, &query)
+        verbs::read::<A, _>(&query, |query| self.raw.0.queue.clone().read(query))
     }
 }
 
@@ -80,7 +79,7 @@ pub struct RawClient(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
-    desk: Desk,
+    queue: Arc<Queue>,
     stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
@@ -88,48 +87,40 @@ struct Inner {
 impl Drop for Inner {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
-        self.desk.counter.bell.ring();
-        if let Some(thread) = self.thread.take() {
-            wait_for(thread);
-        }
+        self.queue.notify();
+        join(self.thread.take());
     }
 }
 
 impl RawClient {
     /// A client of this group. Opens a socket; nobody is asked yet.
     pub fn connect(group: &Group) -> io::Result<Self> {
-        let any: SocketAddr = match group.is_ipv6() {
-            true => (Ipv6Addr::UNSPECIFIED, 0).into(),
-            false => (Ipv4Addr::UNSPECIFIED, 0).into(),
-        };
         let members = Members::with_key_of(group).map_err(io::Error::other)?;
-        let socket = UdpSocket::bind(any)?;
+        let socket = open_socket(&members)?;
         socket.set_nonblocking(true)?;
-        let (desk, jobs) = Desk::new(REQUESTS_MAX)?;
+        let consumer = Consumer::new(REQUESTS_MAX)?;
+        let queue = Arc::clone(&consumer.queue);
         let stop = Arc::new(AtomicBool::new(false));
         let line = Line {
             calls: Calls::new(members.clone(), 0),
             rows: Rows::default(),
             group: members,
             socket,
-            jobs,
-            counter: Arc::clone(&desk.counter),
+            consumer,
             stop: Arc::clone(&stop),
         };
         let thread = std::thread::Builder::new().name("electrode-client".into()).spawn(|| line.run())?;
-        Ok(Self(Arc::new(Inner { desk, stop, thread: Some(thread) })))
+        Ok(Self(Arc::new(Inner { queue, stop, thread: Some(thread) })))
     }
 
     /// Has a command executed once.
     pub fn write(&self, command: Vec<u8>) -> Call<Vec<u8>, WriteError> {
-        let desk = self.0.desk.clone();
-        Call::new(async move { desk.ask(Verb::Write, command, None).await })
+        Call::new(self.0.queue.clone().submit(Verb::Write, command, None))
     }
 
     /// Asks a question.
     pub fn read(&self, query: Vec<u8>) -> Call<Vec<u8>, Reason> {
-        let desk = self.0.desk.clone();
-        Call::new(async move { desk.ask(Verb::Read, query, None).await.map_err(WriteError::into_reason) })
+        Call::new(self.0.queue.clone().read(query))
     }
 }
 
@@ -139,20 +130,20 @@ struct Line {
     rows: Rows,
     group: Members,
     socket: UdpSocket,
-    jobs: Receiver<Job>,
-    counter: Arc<Counter>,
+    consumer: Consumer,
     stop: Arc<AtomicBool>,
 }
 
 impl Line {
     fn run(mut self) {
-        let (mut listener, mut buffer) = (Listener::default(), [0; 2048]);
-        let mut packet = Vec::new();
+        let (mut buffer, mut packet) = ([0; 2048], Vec::new());
         let reason = loop {
             if self.stop.load(Ordering::Relaxed) {
                 break "the client was dropped".to_owned();
             }
-            let taken = self.take_jobs();
+            let (requests, _) = self.consumer.take();
+            let taken = requests.len() > 0;
+            requests.for_each(|request| self.calls.begin(request, Instant::now()));
             let heard = match self.receive(&mut buffer) {
                 Ok(heard) => heard,
                 Err(error) => break format!("its socket failed: {error}"),
@@ -163,27 +154,13 @@ impl Line {
             if taken || heard {
                 continue;
             }
-            listener.arm(&self.counter.bell);
-            if !self.take_jobs() && !self.stop.load(Ordering::Relaxed) {
+            if self.consumer.park() {
                 self.sleep();
             }
-            listener.disarm(&self.counter.bell);
+            self.consumer.unpark();
         };
-        self.counter.close(&reason);
+        self.consumer.close(&reason);
         self.calls.stop(&reason);
-    }
-
-    fn take_jobs(&mut self) -> bool {
-        let mut taken = false;
-        for job in self.jobs.try_iter().take(BURST) {
-            taken = true;
-            match job {
-                Job::Request(request) => self.calls.begin(request, Instant::now()),
-                // Only a member has a state: nobody asks a client.
-                Job::Look { .. } => {}
-            }
-        }
-        taken
     }
 
     fn receive(&mut self, buffer: &mut [u8]) -> io::Result<bool> {
@@ -192,7 +169,7 @@ impl Line {
                 Ok(length) => {
                     let now = Instant::now();
                     self.rows.receive(&self.group, &buffer[..length], now, |packet| {
-                        self.calls.on_packet(packet, now)
+                        self.calls.on_packet(packet, now);
                     });
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(count > 0),
@@ -226,23 +203,8 @@ impl Line {
         let time = until.unwrap_or(Duration::from_secs(3600));
         let time = Timespec { tv_sec: time.as_secs() as i64, tv_nsec: time.subsec_nanos().into() };
         let mut fds =
-            [PollFd::new(&self.socket, PollFlags::IN), PollFd::new(&self.counter.bell, PollFlags::IN)];
+            [PollFd::new(&self.socket, PollFlags::IN), PollFd::new(&self.consumer.queue.bell, PollFlags::IN)];
         // A signal ends it early, which does no harm.
         let _ = poll(&mut fds, Some(&time));
     }
-}
-
-/// Errors that say something about one packet or one moment and not about the socket: a peer that is down
-/// answers with ICMP, a full buffer or an unresolved neighbour drops, a route or a filter forbids. The timers go on.
-pub fn is_passing(error: &io::Error) -> bool {
-    use io::ErrorKind as Kind;
-    matches!(
-        error.kind(),
-        Kind::WouldBlock
-            | Kind::TimedOut
-            | Kind::Interrupted
-            | Kind::ConnectionRefused
-            | Kind::HostUnreachable
-            | Kind::NetworkUnreachable
-    ) || matches!(error.raw_os_error(), Some(libc::ENOBUFS | libc::EINVAL | libc::EACCES | libc::EPERM))
 }

@@ -5,27 +5,25 @@
 
 mod actions;
 mod answers;
-mod around;
-mod departure;
+mod diagnostics;
 mod events;
+pub(super) mod handover;
 mod inbox;
-mod keeping;
-mod narrow;
+pub(super) mod local;
 mod pacing;
+mod path_mtu;
+mod persistence;
 mod places;
-mod reading;
+mod read_cache;
 mod recovery;
-mod renewal;
-mod repeats;
-mod saving;
-mod shared;
+mod reload;
+mod run;
 mod tick;
+mod timer;
 mod votes;
-mod way;
 
 use std::net::SocketAddr;
 use std::os::fd::AsFd;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -33,26 +31,25 @@ use electrode::courtesy::Courtesy;
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet};
 use electrode::{Endpoint, Patience};
 
-use self::around::Around;
+use self::diagnostics::Diagnostics;
+use self::events::Events;
 pub use self::events::{Notice, Operator};
 use self::inbox::Inbox;
 pub use self::inbox::Observer;
-use self::keeping::Taking;
-use self::reading::Slept;
-use self::renewal::Renewals;
-use self::repeats::Told;
-use self::saving::Saving;
+use self::local::Local;
+use self::pacing::SnapshotPacer;
+use self::persistence::{EventSink, Saving};
+use self::read_cache::ReadCache;
+use self::reload::Reloader;
 use self::tick::{FollowerLoad, until_turn};
-use self::way::Way;
-use super::hatch::{Hatch, Inside};
-use super::reception::Reception;
+use self::timer::StepTimer;
+use super::local::LocalTransport;
+use crate::client::calls::Calls;
 use crate::client::session;
 use crate::core::plant::{Plant, Plants};
 use crate::core::{About, Fatal, Replica};
 use crate::machine::StateMachine;
-use crate::node::key_source::KeySource;
 use crate::node::process::Leaving;
-use crate::node::settings::SettingsSource;
 use crate::node::vitals::Monitor;
 use crate::storage::encoder::{Encoder, ThreadEncoder};
 use crate::storage::{KernelLog, Storage, StorageError};
@@ -78,6 +75,10 @@ pub enum DriverError {
     Storage(#[from] StorageError),
 }
 
+fn io_error(what: &'static str) -> impl FnOnce(std::io::Error) -> DriverError {
+    move |source| electrode::Error::Io { what, source }.into()
+}
+
 /// A replica with its endpoint.
 pub struct Driver<M> {
     endpoint: Endpoint,
@@ -89,13 +90,10 @@ pub struct Driver<M> {
     /// Where the configuration has the members, and who in this process wants to know where they are.
     listed: Vec<SocketAddr>,
     clients: Vec<session::Group>,
-    /// Known while a state is given away.
-    device_paces: Option<bool>,
+    pacer: SnapshotPacer,
     /// When the next Prepare is for all of them, however far behind.
     to_all_at: u64,
     log_slots: u64,
-    /// L5: a quarter of the resend time.
-    scan_interval: Duration,
     quiet: u32,
     /// How often the CPU was [offered](electrode::courtesy).
     offers: u64,
@@ -106,15 +104,12 @@ pub struct Driver<M> {
     kernel_log: Option<KernelLog>,
     encoder: Box<dyn Encoder>,
     inbox: Inbox,
-    around: Around,
-    slept: Slept,
-    told: Told,
-    way: Way,
+    diagnostics: Diagnostics,
+    read_cache: ReadCache,
+    timer: StepTimer,
     /// Somebody in this process looks at the member now and then.
     monitor: Monitor,
-    keys: Option<KeySource>,
-    settings: Option<Box<SettingsSource>>,
-    renewals: Renewals,
+    pub(super) reloader: Reloader,
     leaving: Arc<Mutex<Leaving>>,
 }
 
@@ -134,17 +129,16 @@ impl<M: StateMachine> Driver<M> {
         let plants = config.plants;
         let mut inbox = Inbox::default();
         inbox.events.replica = me.0;
-        inbox.ways.doubt(config.others());
+        inbox.path_mtu.doubt(config.others());
         Ok(Self {
             listed: endpoint.members().to_vec(),
             clients: Vec::new(),
-            device_paces: None,
+            pacer: SnapshotPacer::default(),
             endpoint,
             incarnation,
             plants,
             peers: config.others(),
             log_slots: log_slots.into(),
-            scan_interval: Duration::from_nanos(config.resend_ns / 4),
             replica,
             quiet: 0,
             offers: 0,
@@ -155,43 +149,13 @@ impl<M: StateMachine> Driver<M> {
             kernel_log: None,
             encoder: Box::new(ThreadEncoder::default()),
             inbox,
-            around: Around::default(),
-            slept: Slept::default(),
-            told: Told::default(),
-            way: Way::default(),
+            diagnostics: Diagnostics::default(),
+            read_cache: ReadCache::default(),
+            timer: StepTimer::default(),
             monitor: Monitor::default(),
-            keys: None,
-            settings: None,
-            renewals: Renewals::default(),
+            reloader: Reloader::default(),
             leaving: Arc::default(),
         })
-    }
-
-    /// Runs until `stop` is set.
-    pub fn run(&mut self, stop: &Arc<AtomicBool>) -> Result<(), DriverError> {
-        while !stop.load(Ordering::Relaxed) {
-            if let Some((timeout, patience)) = self.step()? {
-                self.rest(timeout, patience, stop)?;
-            }
-            self.renew();
-        }
-        Ok(())
-    }
-
-    /// Sleeps until there is something to do. Requests of this process wake as well.
-    fn rest(&mut self, timeout: Duration, patience: Patience, stop: &AtomicBool) -> Result<(), DriverError> {
-        let Self { endpoint, inbox: Inbox { reception, inside, .. }, replica, .. } = self;
-        let until_timer = reception.as_ref().and_then(|reception| reception.calls.deadline());
-        let until_timer = until_timer.map(|at| at.saturating_duration_since(Instant::now()));
-        let wanted = reception.as_mut().map_or(0, |reception| reception.lie_down(replica));
-        endpoint.count_events(wanted);
-        let waits = inside.as_mut().is_some_and(Inside::lie_down);
-        if wanted == 0 && !waits && !stop.load(Ordering::Relaxed) {
-            endpoint.wait(until_timer.map_or(timeout, |time| time.min(timeout)), patience)?;
-        }
-        reception.iter_mut().for_each(Reception::get_up);
-        inside.iter_mut().for_each(Inside::get_up);
-        Ok(())
     }
 
     /// Answers whoever looks.
@@ -209,25 +173,25 @@ impl<M: StateMachine> Driver<M> {
         self.inbox.events.warn(About::default(), warning);
     }
 
-    /// From now on this process has requests of its own.
-    pub(super) fn serve(&mut self, reception: Reception) -> Result<(), DriverError> {
-        self.endpoint.wake_on(reception.counter.bell.as_fd())?;
-        self.inbox.reception = Some(reception);
-        Ok(())
+    pub(super) fn open_local(
+        &mut self,
+        requests_max: usize,
+        busy_poll: Duration,
+    ) -> Result<&mut Local, DriverError> {
+        let local = Local::new(requests_max).map_err(io_error("eventfd"))?;
+        local.transport.set_busy_poll(busy_poll);
+        self.endpoint.wake_on(local.consumer.queue.bell.as_fd())?;
+        Ok(self.inbox.local.insert(local))
     }
 
-    /// A way in for clients of this process that have sessions of their own. Where there is little to do they look out for replies for
-    /// so long before they sleep.
-    pub fn open_hatch(&mut self, look_for: Duration) -> Result<Hatch, DriverError> {
-        let inside = Inside::open().map_err(|source| electrode::Error::Io { what: "eventfd", source })?;
-        inside.look_for(look_for);
-        self.endpoint.wake_on(inside.bell().as_fd())?;
-        Ok(self.inbox.inside.insert(inside).hatch().clone())
+    /// Opens the local transport. Under light load, its clients poll for responses for `busy_poll` before they sleep.
+    pub fn open_hatch(&mut self, busy_poll: Duration) -> Result<LocalTransport, DriverError> {
+        Ok(self.open_local(0, busy_poll)?.transport.clone())
     }
 
-    /// No more of them.
-    pub(super) fn leave(&mut self) -> Option<Reception> {
-        self.inbox.reception.take()
+    /// Closes everything but the local transport.
+    pub(super) fn into_local(self) -> Option<Local> {
+        self.inbox.local
     }
 
     /// Whoever decides when this process ends tells the others through this.
@@ -246,30 +210,42 @@ impl<M: StateMachine> Driver<M> {
         }
         let mut events = self.poll()?;
         self.tick();
-        self.attend();
+        self.poll_local();
         self.grant_wishes()?;
-        self.look_at_ways()?;
-        self.pace_transfer();
+        self.inbox.path_mtu.poll(
+            &mut self.endpoint,
+            &self.replica,
+            &mut self.inbox.events,
+            self.timer.start_ns,
+        )?;
+        self.pacer.poll(&mut self.endpoint, &mut self.replica, &mut self.inbox.events);
         self.act()?;
         self.send()?;
         if self.kernel_log.is_some() {
             // This thread writes the log: here it does so while the others' answers are on their way.
-            self.look_at_storage(self.endpoint.now_ns())?;
+            self.poll_storage(self.endpoint.now_ns())?;
         }
         if self.has_acted() && self.endpoint.has_quorum() {
             // More requests would only make it wait, and its clients' next ones may share their batch.
             events += self.answer_at_once()?;
         }
         if self.plants.has(Plant::P23) {
-            self.renew_answers();
+            self.read_cache.update(&mut self.endpoint, &mut self.replica, self.timer.start_ns);
         }
         self.answer_status()?;
         self.answer_monitor()?;
-        if let Some(reception) = &mut self.inbox.reception {
-            reception.tell(&self.replica);
-        }
-        self.inbox.inside.iter_mut().for_each(Inside::tell);
-        Ok(self.sleep(events))
+        Ok(self.end_step(events))
+    }
+
+    /// The part of a step that local requests need. They are sent, and answered if the kernel has counted their quorum by then.
+    fn local_step(&mut self) -> Result<Option<(Duration, Patience)>, DriverError> {
+        self.begin_step();
+        self.poll_local();
+        self.act()?;
+        self.send()?;
+        let waits = self.endpoint.rounds_in_flight() > 0 || self.replica.is_storing();
+        let events = if self.has_acted() && waits { self.answer_at_once()? } else { 0 };
+        Ok(self.end_step(events).filter(|_| self.has_acted()))
     }
 
     /// Encodes snapshots otherwise than on threads: for a simulation, where every thread but one is a surprise.
@@ -297,56 +273,75 @@ impl<M: StateMachine> Driver<M> {
         self.inbox.observer = Some(observer);
     }
 
-    /// Looks after the requests of this process.
-    fn attend(&mut self) {
-        if let Some(reception) = &mut self.inbox.reception {
-            self.endpoint.count_events(reception.take_jobs(&self.replica));
-            reception.look_after_calls(&self.replica);
-            if let Some(warning) = reception.probe_snapshots(&self.replica) {
-                self.inbox.events.warn(About::default(), &warning);
-            }
-        }
-        let inside = self.inbox.take_inside(&mut self.replica, self.way.since);
-        if inside > 0 {
-            self.endpoint.count_events(inside);
+    fn poll_local(&mut self) {
+        let Some(local) = &mut self.inbox.local else { return };
+        let (requests, packets) = local.poll(&mut self.replica, self.timer.start_ns);
+        self.endpoint.count_events(requests + packets);
+        if packets > 0 {
             self.read();
         }
     }
 
-    /// Sends the requests of this process: to its own replica without a detour. Whether that got any.
-    fn carry(&mut self) -> Result<bool, DriverError> {
-        let Some(outgoing) = self.inbox.reception.as_mut().and_then(|r| r.calls.take_outgoing()) else {
-            return Ok(false);
-        };
+    fn calls(&mut self) -> Option<&mut Calls> {
+        self.inbox.local.as_mut()?.calls.as_mut()
+    }
+
+    /// Sends the packets of the node's own sessions.
+    fn send_calls(&mut self) -> Result<(), DriverError> {
+        let Some(outgoing) = self.calls().and_then(Calls::take_outgoing) else { return Ok(()) };
         let (now, me) = (self.endpoint.now_ns(), self.replica.config().me.index());
-        let mut own = false;
         for (member, payload) in outgoing.iter() {
             if member == me {
-                own = true;
-                self.inbox.take_own(&mut self.replica, now, payload);
+                local::deliver(&mut self.replica, now, local::NODE, payload);
             } else {
-                self.send_to(ReplicaId(member as u8), payload)?;
+                send_to(&mut self.endpoint, &mut self.inbox.events, ReplicaId(member as u8), payload)?;
             }
         }
-        if let Some(reception) = &mut self.inbox.reception {
-            reception.calls.sent(outgoing);
-        }
-        if own {
+        if outgoing.iter().any(|(member, _)| member == me) {
             self.read();
         }
-        Ok(own)
+        self.calls().expect("they sent these packets").sent(outgoing);
+        Ok(())
+    }
+
+    /// Serves the waiting reads if the lease allows it (L12), by a clock that is read after they arrived.
+    fn read(&mut self) {
+        self.read_cache.poll_hits(&mut self.endpoint, &mut self.replica, self.timer.start_ns);
+        if !self.replica.has_reads() && !self.replica.awaits_acks() {
+            return;
+        }
+        if self.read_cache.slept.has_grown(self.endpoint.slept_ns()) {
+            self.replica.lose_lease();
+        }
+        if self.replica.awaits_acks() {
+            self.count_acks();
+        }
+        self.replica.read_by_lease(self.endpoint.now_ns());
+    }
+
+    fn begin_step(&mut self) -> u64 {
+        self.inbox.local.iter_mut().for_each(Local::begin_step);
+        self.timer.start_ns = self.endpoint.now_ns();
+        self.replica.set_wall_clock(self.endpoint.unix_ms());
+        self.timer.start_ns
+    }
+
+    fn end_step(&mut self, events: usize) -> Option<(Duration, Patience)> {
+        if let Some(local) = &mut self.inbox.local {
+            // A caller that has its response must not see an older status.
+            local.status.iter_mut().for_each(|status| status.publish(&self.replica));
+            local.flush();
+        }
+        self.sleep(events)
     }
 
     fn poll(&mut self) -> Result<usize, DriverError> {
-        if let Some(reception) = &mut self.inbox.reception {
-            reception.look_at_clock();
-        }
-        let now = self.endpoint.now_ns();
-        self.way.since = now;
-        self.replica.set_wall_clock(self.endpoint.unix_ms());
-        self.look_around();
+        let now = self.begin_step();
+        self.replica.set_reach(self.endpoint.payload_bytes_whole());
+        self.endpoint.send_trains(self.replica.sends_trains());
+        self.diagnostics.check_network(&self.endpoint, &self.replica, &mut self.inbox.events);
         let events = self.take_events(now, POLL_BUDGET)?;
-        self.look_at_storage(now)?;
+        self.poll_storage(now)?;
         if let Some((op, bytes)) = self.encoder.take() {
             self.replica.on_snapshot(now, op, bytes);
         }
@@ -368,22 +363,27 @@ impl<M: StateMachine> Driver<M> {
         let Self { endpoint, replica, inbox, storage, .. } = self;
         let kernel_acks = endpoint.logs_in_kernel() && (!replica.config().durable || endpoint.keeps_log());
         let mut courtesy = (kernel_acks && !replica.is_leading()).then(Courtesy::default);
-        let mut taking = Taking { replica, storage: &mut **storage, inbox, now, kept: Ok(()) };
+        let mut sink = EventSink { replica, storage: &mut **storage, inbox, now, kept: Ok(()) };
         let polled = endpoint.elec_poll_message(datagrams, &mut |event| match &mut courtesy {
-            Some(courtesy) => taking.take_in_steps(&event, || courtesy.after_step()),
-            None => taking.take(&event),
+            Some(courtesy) => sink.take_in_steps(&event, || courtesy.after_step()),
+            None => sink.take(&event),
         });
         self.offers += courtesy.map_or(0, |courtesy| courtesy.offers());
-        taking.kept?;
+        sink.kept?;
         Ok(polled?)
     }
 
-    fn look_at_storage(&mut self, now: u64) -> Result<(), DriverError> {
+    fn poll_storage(&mut self, now: u64) -> Result<(), DriverError> {
         if self.replica.config().durable {
             let progress = self.storage.poll()?;
             self.replica.on_durable(now, progress.durable);
             self.replica.on_snapshot_stored(progress.snapshot);
-            self.look_at_disk(now, progress.durable);
+            self.diagnostics.check_disk(
+                now,
+                progress.durable,
+                self.replica.is_storing(),
+                &mut self.inbox.events,
+            );
         }
         Ok(())
     }
@@ -411,7 +411,7 @@ impl<M: StateMachine> Driver<M> {
     /// Sends what is queued, and once more what did not leave for somebody (L7).
     fn send(&mut self) -> Result<(), DriverError> {
         self.endpoint.flush()?;
-        self.note_way();
+        self.timer.on_flush(&self.endpoint, &self.replica, !self.broadcast.is_empty());
         while let Some(op) = self.broadcast.pop() {
             let missed = self.endpoint.take_missed(op);
             if !missed.is_empty() {
@@ -423,9 +423,9 @@ impl<M: StateMachine> Driver<M> {
 
     /// Answers what has its quorum by now, without a look at the socket. How many events that were.
     fn answer_at_once(&mut self) -> Result<usize, DriverError> {
-        self.way.since = self.endpoint.now_ns();
-        self.look_at_storage(self.way.since)?;
-        let events = self.take_events(self.way.since, 0)?;
+        self.timer.start_ns = self.endpoint.now_ns();
+        self.poll_storage(self.timer.start_ns)?;
+        let events = self.take_events(self.timer.start_ns, 0)?;
         self.read();
         self.act()?;
         self.send()?;
@@ -440,7 +440,7 @@ impl<M: StateMachine> Driver<M> {
             .map_or(SLEEP_MAX, |at| Duration::from_nanos(at.saturating_sub(now)).min(SLEEP_MAX));
         // L5: a wake-up that got lost costs one look.
         let until_deadline = if self.endpoint.rounds_in_flight() > 0 {
-            until_deadline.min(self.scan_interval)
+            until_deadline.min(Duration::from_nanos(self.replica.config().resend_ns / 4))
         } else {
             until_deadline
         };
@@ -460,6 +460,27 @@ impl<M: StateMachine> Driver<M> {
         } else {
             (until_deadline, Patience::Eager)
         };
+        let retry_at = self.inbox.local.as_ref().and_then(Local::deadline);
+        let timeout =
+            retry_at.map_or(timeout, |at| timeout.min(at.saturating_duration_since(Instant::now())));
         (!timeout.is_zero()).then_some((timeout, patience))
     }
+}
+
+/// Sends to a member. What is too long, made so by a faulty leader, is lost: who misses it is no reason to stop.
+fn send_to(
+    endpoint: &mut Endpoint,
+    events: &mut Events,
+    to: ReplicaId,
+    payload: &[u8],
+) -> electrode::Result<()> {
+    if to.index() >= endpoint.members().len() {
+        // It votes, and the configuration here is an older one: the operator knows.
+        return Ok(());
+    }
+    match endpoint.send_to_member(to, payload) {
+        Err(error @ electrode::Error::TooLarge { .. }) => events.warn(About::member(to), &error.to_string()),
+        sent => sent?,
+    }
+    Ok(())
 }

@@ -2,64 +2,40 @@
 
 use std::fmt;
 use std::marker::PhantomData;
-use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, mpsc};
 use std::thread::JoinHandle;
+use std::time::Duration;
 
 use electrode::Choice;
-use tokio::sync::watch;
 
+use super::admin::Admin;
 use super::builder::Builder;
-use super::driver::{Driver, DriverError};
-use super::key_source::KeySource;
-use super::opening::OpenError;
-use super::reception::Reception;
+use super::driver::{Notice, Operator};
+use super::local::LocalTransport;
+use super::names;
+use super::opening::{OpenError, Opened};
+use super::probes::Probes;
+use super::settings::{ReloadHook, SettingsSource};
+use super::status::{Status, StatusPublisher, Stopped, Watch};
+use super::thread::{self, Command};
+use super::vitals::Monitor;
 use crate::app::{App, Typed};
 use crate::client::calls::Calls;
-use crate::client::desk::{Desk, wait_for};
-use crate::client::session::Group as Members;
-use crate::client::{Call, Reason, Ticket, WriteError, verbs};
+use crate::client::queue::{Queue, join, lock};
+use crate::client::{Call, Reason, Ticket, WriteError, session, verbs};
 use crate::config::group::Group;
-use crate::machine::{Maker, StateMachine, Verb, message_of};
+use crate::machine::{Maker, StateMachine, Verb};
 
-pub use crate::core::status::RoleName as Role;
-
-/// What a node does.
-#[derive(Clone, Debug)]
-#[non_exhaustive]
-pub struct Status {
-    /// Its index.
-    pub id: u8,
-    /// What it is doing.
-    pub role: Role,
-    /// Number of the view: a new one for each new leader.
-    pub view: u64,
-    /// Who leads, if it knows.
-    pub leader: Option<u8>,
-    /// Whether the group can go on, as far as this member can tell: as the leader it hears a quorum, as a follower its leader.
-    pub quorum: bool,
-    /// Last command that it has applied, by number in the log.
-    pub applied: u64,
-    /// Why it ended, if it did.
-    pub stopped: Option<Arc<Stopped>>,
-}
-
-/// Why a node ended by itself.
-#[derive(thiserror::Error)]
-#[non_exhaustive]
-pub enum Stopped {
-    /// It could not go on.
-    #[error(transparent)]
-    Failed(#[from] DriverError),
-    /// The application panicked.
-    #[error("the application panicked at op {op}: {message}")]
-    Panicked {
-        /// The op that it applied, or would have applied next.
-        op: u64,
-        /// What it said.
-        message: String,
-    },
+/// The options of a [`Builder`] that take effect after the replica is open.
+#[derive(Default)]
+pub(super) struct NodeOptions {
+    pub requests_max: Option<usize>,
+    pub timeout: Option<Duration>,
+    pub notices: Option<Box<Operator>>,
+    pub config_file: Option<PathBuf>,
+    pub on_reload: Option<Box<ReloadHook>>,
+    pub drop_privileges: bool,
 }
 
 /// A member of a group that replicates an [`App`].
@@ -92,34 +68,36 @@ impl<A> From<RawNode> for Node<A> {
 impl<A: App> Node<A> {
     /// Member `id` of this group.
     pub fn builder(group: Group, id: u8) -> Builder<Self> {
-        Builder::new(group, id, Maker::new(|| Box::new(Typed(A::default())) as Box<dyn StateMachine>))
+        let machines = Maker::new(|| Box::new(Typed(A::default())) as Box<dyn StateMachine>);
+        let launch = |opened, options, clients| RawNode::launch_boxed(machines, opened, options, clients);
+        Builder::with_launcher(group, id, Some(Box::new(launch)))
     }
 
     /// Has a command executed: exactly once, whoever leads.
     pub fn write(&self, command: A::Command) -> Call<A::Answer, WriteError> {
-        verbs::write::<A>(&self.raw.0.desk, &command, None)
+        verbs::write::<A>(&self.raw.0.admin.queue, &command, None)
     }
 
     /// [`Self::write`], exactly once also if this process ends and its next life repeats it.
     pub fn write_as(&self, ticket: Ticket, command: A::Command) -> Call<A::Answer, WriteError> {
-        verbs::write::<A>(&self.raw.0.desk, &command, Some(ticket))
+        verbs::write::<A>(&self.raw.0.admin.queue, &command, Some(ticket))
     }
 
     /// The first [`Ticket`] of a new session.
     pub fn session(&self) -> Call<Ticket, WriteError> {
-        verbs::session(&self.raw.0.desk)
+        verbs::session(&self.raw.0.admin.queue)
     }
 
     /// Asks a question. The answer holds everything that was answered before, whichever member was asked: it is linearizable.
     pub fn read(&self, query: A::Query) -> Call<A::Answer, Reason> {
-        verbs::read::<A>(&self.raw.0.desk, &query)
+        verbs::read::<A, _>(&query, |query| self.raw.0.admin.queue.clone().read(query))
     }
 
     /// Asks this member alone, which answers at once from the state that it has: it may be old.
     ///
     /// After a restart, this fails with [`Reason::NotLoaded`] until the member has rejoined the group and applied its log.
     pub fn read_local(&self, query: A::Query) -> Call<A::Answer, Reason> {
-        verbs::read_local::<A>(&self.raw.0.desk, &query)
+        verbs::read::<A, _>(&query, |query| self.raw.read_local(query))
     }
 }
 
@@ -148,6 +126,21 @@ impl<A> Node<A> {
     pub fn stop(self) -> Call<(), Arc<Stopped>> {
         self.raw.stop()
     }
+
+    /// [`RawNode::join`].
+    pub fn join(self) -> Call<(), Arc<Stopped>> {
+        self.raw.join()
+    }
+
+    /// Reload, leadership transfer and planned stop.
+    pub fn admin(&self) -> &Admin {
+        self.raw.admin()
+    }
+
+    /// Health, metrics and the safe-to-stop check.
+    pub fn probes(&self) -> &Probes {
+        self.raw.probes()
+    }
 }
 
 /// A member of a group that replicates a [`StateMachine`].
@@ -156,33 +149,17 @@ pub struct RawNode(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
-    desk: Desk,
-    status: watch::Receiver<Status>,
-    applied: Arc<AtomicU64>,
+    admin: Admin,
+    watch: Watch,
     choice: Choice,
-    renew_keys: Arc<AtomicBool>,
-    stop: Arc<AtomicBool>,
-    /// Nobody waits for a good moment any more.
-    hurry: Arc<AtomicBool>,
+    local: (LocalTransport, session::Group),
     thread: Mutex<Option<JoinHandle<()>>>,
-}
-
-impl Inner {
-    /// Ends the thread and waits for it.
-    fn end(&self) {
-        self.hurry.store(true, Ordering::Relaxed);
-        self.stop.store(true, Ordering::Relaxed);
-        self.desk.counter.bell.ring();
-        let thread = self.thread.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).take();
-        if let Some(thread) = thread {
-            wait_for(thread);
-        }
-    }
 }
 
 impl Drop for Inner {
     fn drop(&mut self) {
-        self.end();
+        self.admin.abort();
+        join(lock(&self.thread).take());
     }
 }
 
@@ -193,72 +170,94 @@ impl RawNode {
         id: u8,
         machine: impl Fn() -> M + Send + Sync + 'static,
     ) -> Builder<Self> {
-        Builder::new(group, id, Maker::new(move || Box::new(machine()) as Box<dyn StateMachine>))
+        let launch = |opened, options, clients| Self::launch(Maker::new(machine), opened, options, clients);
+        Builder::with_launcher(group, id, Some(Box::new(launch)))
     }
 
-    pub(super) fn start<N>(builder: Builder<N>) -> Result<Self, OpenError> {
-        let Builder { opening, machines, group, id, requests_max, notices, .. } = builder;
-        let renew_keys = Arc::new(AtomicBool::new(false));
-        let keys = group.key_file.clone().map(|file| KeySource::new(file, Arc::clone(&renew_keys)));
-        let opened = opening.keys(keys).open()?;
-        let (choice, warnings) = (opened.choice().clone(), opened.warnings().to_vec());
-        let mut driver = opened.into_driver(machines)?;
-        if let Some(hear) = notices {
-            driver.tell(hear);
+    /// Not generic, so that all applications share one copy of the replica, compiled with this crate.
+    #[inline(never)]
+    fn launch_boxed(
+        machines: Maker<Box<dyn StateMachine>>,
+        opened: Opened,
+        options: NodeOptions,
+        clients: session::Group,
+    ) -> Result<Self, OpenError> {
+        Self::launch(machines, opened, options, clients)
+    }
+
+    fn launch<M: StateMachine>(
+        machines: Maker<M>,
+        opened: Opened,
+        options: NodeOptions,
+        clients: session::Group,
+    ) -> Result<Self, OpenError> {
+        let (group, id, choice) = (opened.group.clone(), opened.id, opened.choice().clone());
+        let mut warnings = opened.warnings().to_vec();
+        if let Some(Err(error)) = opened.data_dir.as_deref().map(|dir| names::remember(&group, dir)) {
+            warnings.push(format!("cannot save the resolved member addresses: {error}"));
         }
-        warnings.iter().for_each(|warning| driver.warn(warning));
-        let (desk, jobs) = Desk::new(requests_max).map_err(OpenError::Thread)?;
-        let first = Status {
-            id,
-            role: Role::Forming,
-            view: 0,
-            leader: None,
-            quorum: false,
-            applied: 0,
-            stopped: None,
-        };
-        let (publish, status) = watch::channel(first);
-        let applied = Arc::new(AtomicU64::new(0));
-        let [stop, hurry] = [(); 2].map(|()| Arc::new(AtomicBool::new(false)));
-        let members = Members::new(&group).reading_at(group.follower_reads.then_some(id.into()));
-        driver.guide(members.clone());
-        let calls = Calls::new(members, id.into());
-        let reception =
-            Reception::new(jobs, Arc::clone(&desk.counter), calls, publish.clone(), Arc::clone(&applied));
-        driver.serve(reception)?;
-        let end = (Arc::clone(&stop), Arc::clone(&hurry));
-        let thread = std::thread::Builder::new()
-            .name(format!("electrode-node-{id}"))
-            .spawn(move || live(driver, &end.0, &end.1, &publish))
-            .map_err(OpenError::Thread)?;
+        // Logged now, because a repair of the data directory may explain a failure below.
+        warnings.iter().for_each(|warning| tracing::warn!(replica = id.0, "{warning}"));
+        tracing::info!("replica {id} on {}: {choice}", opened.endpoint().local_addr());
+        opened.keys().into_iter().for_each(|keys| tracing::info!("keys: {}", keys.held()));
+        if options.drop_privileges {
+            electrode::privileges::drop_all()?;
+        }
+        let mut driver = opened.into_driver(machines)?;
+        if let Some(mut notices) = options.notices {
+            warnings.iter().for_each(|warning| notices(Notice::Warning(warning)));
+            driver.tell(notices);
+        }
+
+        // The endpoint authenticates the packets of the node's own sessions, so they do without the client key.
+        let own = session::Group::new(&group)
+            .reading_at(group.follower_reads.then_some(id.index()))
+            .with_timeout(options.timeout.unwrap_or(clients.timeout()));
+        // By default, the requests of all members together fit into the leader's window.
+        let requests_max = options.requests_max.unwrap_or(group.window_ops() as usize / group.replicas.len());
+        let (publisher, watch) = StatusPublisher::new(id.0);
+        let status = publisher.sender.clone();
+        let local = driver.open_local(requests_max, Duration::from_micros(group.timeouts.busy_poll_us))?;
+        (local.calls, local.status) = (Some(Calls::new(own.clone(), id.index())), Some(publisher));
+        let (queue, transport) = (Arc::clone(&local.consumer.queue), local.transport.clone());
+        driver.guide(own);
+        driver.guide(clients.clone());
+
+        let (monitor, (commands, received)) = (Monitor::default(), mpsc::channel());
+        let probes = Probes::new(monitor.clone(), clients.clone(), id.index()).map_err(OpenError::Thread)?;
+        let admin = Admin { commands, queue, probes, leaving: Arc::default() };
+        driver.show(monitor);
+        driver.leaves_as(Arc::clone(&admin.leaving));
+        driver.follow_settings(SettingsSource::of(options.config_file, group));
+        driver.reloader.hook = options.on_reload;
+
+        let thread = std::thread::Builder::new().name(format!("electrode-node-{id}"));
+        let thread =
+            thread.spawn(move || thread::run(driver, received, &status)).map_err(OpenError::Thread)?;
         let thread = Mutex::new(Some(thread));
-        Ok(Self(Arc::new(Inner { desk, status, applied, choice, renew_keys, stop, hurry, thread })))
+        Ok(Self(Arc::new(Inner { admin, watch, choice, local: (transport, clients), thread })))
     }
 
     /// Has a command executed: exactly once, whoever leads.
     pub fn write(&self, command: Vec<u8>) -> Call<Vec<u8>, WriteError> {
-        let desk = self.0.desk.clone();
-        Call::new(async move { desk.ask(Verb::Write, command, None).await })
+        Call::new(self.0.admin.queue.clone().submit(Verb::Write, command, None))
     }
 
     /// Asks a question. The answer holds everything that was answered before, whichever member was asked: it is linearizable.
     pub fn read(&self, query: Vec<u8>) -> Call<Vec<u8>, Reason> {
-        let desk = self.0.desk.clone();
-        Call::new(async move { desk.ask(Verb::Read, query, None).await.map_err(WriteError::into_reason) })
+        Call::new(self.0.admin.queue.clone().read(query))
     }
 
     /// Asks this member alone, which answers at once from the state that it has: it may be old.
     ///
     /// After a restart, this fails with [`Reason::NotLoaded`] until the member has rejoined the group and applied its log.
     pub fn read_local(&self, query: Vec<u8>) -> Call<Vec<u8>, Reason> {
-        let desk = self.0.desk.clone();
-        Call::new(async move { desk.look(query).await })
+        self.0.admin.call(|reply| Command::ReadLocal(query, reply), Queue::stop_reason)
     }
 
     /// What it is doing.
     pub fn status(&self) -> Status {
-        let applied = self.0.applied.load(Ordering::Relaxed);
-        Status { applied, ..self.0.status.borrow().clone() }
+        self.0.watch.current()
     }
 
     /// Whether the kernel does its part, and if not, why.
@@ -268,13 +267,12 @@ impl RawNode {
 
     /// Has the group's key file read again. If it is refused a notice says why, and the keys stay as they were.
     pub fn renew_keys(&self) {
-        self.0.renew_keys.store(true, Ordering::Relaxed);
-        self.0.desk.counter.bell.ring();
+        self.0.admin.send(Command::ReloadKeys);
     }
 
     /// Tells when that changes.
     pub fn watch(&self) -> Watch {
-        Watch { status: self.0.status.clone(), applied: Arc::clone(&self.0.applied) }
+        self.0.watch.clone()
     }
 
     /// Ends this member, whoever else holds a handle, and waits until nothing of it is left. The group goes on without it: a
@@ -282,61 +280,35 @@ impl RawNode {
     /// the last handle does not wait for that.) An error says why it had ended before.
     pub fn stop(self) -> Call<(), Arc<Stopped>> {
         Call::new(async move {
-            self.0.stop.store(true, Ordering::Relaxed);
-            self.0.desk.counter.bell.ring();
-            let mut status = self.0.status.clone();
-            // The thread drops its end when all is gone.
-            while status.changed().await.is_ok() {}
-            self.0.end();
-            match &status.borrow().stopped {
-                Some(stopped) => Err(Arc::clone(stopped)),
-                None => Ok(()),
-            }
+            self.0.admin.request_stop();
+            self.join().await
         })
     }
-}
 
-/// Follows what a node does.
-#[derive(Clone, Debug)]
-pub struct Watch {
-    status: watch::Receiver<Status>,
-    applied: Arc<AtomicU64>,
-}
-
-impl Watch {
-    /// Waits until role, view, leader or quorum differ from what was seen last. The latest state always comes; those between may be
-    /// skipped. `None` once the node is gone.
-    pub async fn changed(&mut self) -> Option<Status> {
-        self.status.changed().await.ok()?;
-        let applied = self.applied.load(Ordering::Relaxed);
-        Some(Status { applied, ..self.status.borrow_and_update().clone() })
+    /// Waits until the node has stopped and released its resources, without asking it to stop. An error says why it failed.
+    pub fn join(self) -> Call<(), Arc<Stopped>> {
+        Call::new(async move {
+            let mut watch = self.watch();
+            while watch.changed().await.is_some() {}
+            let thread = lock(&self.0.thread).take();
+            join(thread);
+            watch.current().stopped.map_or(Ok(()), Err)
+        })
     }
-}
 
-/// The node's thread. A panic of the application ends this node and nothing else.
-fn live(
-    mut driver: Driver<Box<dyn StateMachine>>,
-    stop: &Arc<AtomicBool>,
-    hurry: &AtomicBool,
-    status: &watch::Sender<Status>,
-) {
-    let stopped =
-        match catch_unwind(AssertUnwindSafe(|| driver.run(stop).and_then(|()| driver.depart(hurry)))) {
-            Ok(Ok(())) => None,
-            Ok(Err(error)) => Some(Stopped::Failed(error)),
-            Err(panic) => {
-                Some(Stopped::Panicked { op: driver.replica().applied().0 + 1, message: message_of(&*panic) })
-            }
-        };
-    let reason = stopped.as_ref().map_or_else(|| "shutdown was requested".to_owned(), ToString::to_string);
-    let reception = driver.leave();
-    // First of all nothing acknowledges in its name any more.
-    drop(driver);
-    status.send_modify(|status| {
-        (status.role, status.leader, status.quorum) = (Role::Stopped, None, false);
-        status.stopped = stopped.map(Arc::new);
-    });
-    if let Some(mut reception) = reception {
-        reception.close(&reason);
+    /// Reload, leadership transfer and planned stop.
+    pub fn admin(&self) -> &Admin {
+        &self.0.admin
+    }
+
+    /// Health, metrics and the safe-to-stop check.
+    pub fn probes(&self) -> &Probes {
+        &self.0.admin.probes
+    }
+
+    /// For a server that runs its own client sessions: the transport to this node, and a group whose addresses and key stay current.
+    #[doc(hidden)]
+    pub fn local_transport(&self) -> (LocalTransport, session::Group) {
+        self.0.local.clone()
     }
 }

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use electrode::Endpoint;
 
+use super::settings::ReloadError;
 use crate::client::session::Group;
 use crate::config::key_file::{KeyFile, KeyFileError, KeyIds};
 
@@ -16,15 +17,6 @@ pub struct KeySource {
     asked: Arc<AtomicBool>,
     held: KeyIds,
     clients: Option<Group>,
-}
-
-/// Why other keys were not taken.
-#[derive(Debug, thiserror::Error)]
-enum ReloadError {
-    #[error(transparent)]
-    File(#[from] KeyFileError),
-    #[error(transparent)]
-    Endpoint(#[from] electrode::Error),
 }
 
 impl KeySource {
@@ -47,7 +39,8 @@ impl KeySource {
         Self { clients: Some(clients), ..self }
     }
 
-    fn tell_clients(&self, file: &KeyFile) {
+    fn adopt(&mut self, file: &KeyFile) {
+        self.held = file.ids();
         if let Some(clients) = &self.clients {
             clients.hold(file.for_clients().keys().sends_with().clone());
         }
@@ -55,10 +48,7 @@ impl KeySource {
 
     /// Reads the file for the first time.
     pub fn read(&mut self) -> Result<KeyFile, KeyFileError> {
-        let file = KeyFile::load(&self.path)?;
-        self.held = file.ids();
-        self.tell_clients(&file);
-        Ok(file)
+        KeyFile::load(&self.path).inspect(|file| self.adopt(file))
     }
 
     /// Ids of the keys that are held.
@@ -69,20 +59,27 @@ impl KeySource {
     /// Reads the file again if that was asked for, and gives what is in it to the endpoint. With a file that is
     /// refused all stays as it was. Returns what to tell the operator: good news or bad.
     pub fn renew(&mut self, endpoint: &mut Endpoint) -> Option<Result<String, String>> {
+        self.poll(endpoint).map(|(result, report)| if result.is_ok() { Ok(report) } else { Err(report) })
+    }
+
+    pub(super) fn request(&self) {
+        self.asked.store(true, Ordering::Relaxed);
+    }
+
+    /// Like [`Self::renew`], with a typed result next to the report.
+    pub(super) fn poll(&mut self, endpoint: &mut Endpoint) -> Option<(Result<(), ReloadError>, String)> {
         if !self.asked.swap(false, Ordering::Relaxed) {
             return None;
         }
-        let renewed = KeyFile::load(&self.path).map_err(ReloadError::from).and_then(|file| {
+        let result = KeyFile::load(&self.path).map_err(ReloadError::from).and_then(|file| {
             endpoint.set_keys(&file.keys())?;
-            self.tell_clients(&file);
-            Ok(file.ids())
+            self.adopt(&file);
+            Ok(())
         });
-        Some(match renewed {
-            Ok(ids) => {
-                self.held = ids;
-                Ok(format!("keys: {}", self.held))
-            }
-            Err(error) => Err(format!("{error}. The keys are unchanged: {}", self.held)),
-        })
+        let report = match &result {
+            Ok(()) => format!("keys: {}", self.held),
+            Err(error) => format!("{error}. The keys are unchanged: {}", self.held),
+        };
+        Some((result, report))
     }
 }

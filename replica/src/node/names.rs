@@ -6,9 +6,11 @@ use std::io;
 use std::net::IpAddr;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
+use crate::client::queue::lock;
 use crate::config::group::Group;
 use crate::config::{ConfigError, hosts};
 
@@ -47,6 +49,18 @@ pub fn load(path: &Path, data_dir: Option<&Path>, mut tell: impl FnMut(&str)) ->
     }
 }
 
+impl Group {
+    /// Like [`Self::load`], but blocks until all host names resolve, and tells `on_wait` which one does not.
+    /// A name that has disappeared keeps the address that the node in `data_dir` last started with.
+    pub fn load_when_resolved(
+        path: &Path,
+        data_dir: Option<&Path>,
+        on_wait: impl FnMut(&str),
+    ) -> Result<Self, ConfigError> {
+        load(path, data_dir, on_wait)
+    }
+}
+
 /// Writes down where the hosts of a group are, for [`load`].
 pub fn remember(group: &Group, data_dir: &Path) -> io::Result<()> {
     let book = book(group);
@@ -74,17 +88,12 @@ enum Answer {
 #[derive(Debug, Default)]
 struct Shared {
     answers: Mutex<BTreeMap<String, Answer>>,
-    wanted: Condvar,
     news: AtomicBool,
 }
 
 impl Shared {
-    fn answers(&self) -> MutexGuard<'_, BTreeMap<String, Answer>> {
-        self.answers.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn look(&self) {
-        let hosts: Vec<String> = self.answers().keys().cloned().collect();
+        let hosts: Vec<String> = lock(&self.answers).keys().cloned().collect();
         for host in hosts {
             let answer = match hosts::system(&host) {
                 Ok(mut addresses) => {
@@ -94,7 +103,7 @@ impl Shared {
                 }
                 Err(error) => Answer::Unknown(error.to_string()),
             };
-            let mut answers = self.answers();
+            let mut answers = lock(&self.answers);
             let before = answers.get(&host);
             // Without its name a host stays where it is.
             let is_lost = matches!((before, &answer), (Some(Answer::Known(_)), Answer::Unknown(_)));
@@ -108,60 +117,49 @@ impl Shared {
 
 /// Follows the hosts of a group.
 #[derive(Debug)]
-pub(super) struct Names(Arc<Shared>);
+pub(super) struct Names {
+    shared: Arc<Shared>,
+    /// Wakes the resolver thread, which ends when this is dropped.
+    wake: OnceLock<SyncSender<()>>,
+}
 
 impl Names {
     pub fn new(group: &Group) -> Self {
         let shared = Shared::default();
-        shared.answers().extend(book(group).into_iter().map(|(host, ips)| (host, Answer::Known(ips))));
-        Self(Arc::new(shared))
+        lock(&shared.answers).extend(book(group).into_iter().map(|(host, ips)| (host, Answer::Known(ips))));
+        Self { shared: Arc::new(shared), wake: OnceLock::new() }
     }
 
     /// Begins to look.
     pub fn follow(&self) -> io::Result<()> {
-        let shared = Arc::downgrade(&self.0);
-        std::thread::Builder::new().name("electrode-names".into()).spawn(move || follow(&shared)).map(drop)
+        let (shared, (wake, woken)) = (Arc::clone(&self.shared), sync_channel(1));
+        self.wake.get_or_init(|| wake);
+        let resolve = move || {
+            while woken.recv_timeout(PAUSE) != Err(RecvTimeoutError::Disconnected) {
+                shared.look();
+            }
+        };
+        std::thread::Builder::new().name("electrode-names".into()).spawn(resolve).map(drop)
     }
 
     /// Whether something has changed since the last time.
     pub fn take_news(&self) -> bool {
-        self.0.news.load(Ordering::Relaxed) && self.0.news.swap(false, Ordering::Acquire)
+        self.shared.news.load(Ordering::Relaxed) && self.shared.news.swap(false, Ordering::Acquire)
     }
 
     /// What is known. `WouldBlock`: there will be news.
     pub fn look_up(&self, host: &str) -> io::Result<Vec<IpAddr>> {
-        let mut answers = self.0.answers();
+        let mut answers = lock(&self.shared.answers);
         let answer = answers.get(host).cloned().unwrap_or(Answer::Wanted);
         if let Answer::Known(addresses) = answer {
             return Ok(addresses);
         }
         answers.insert(host.to_owned(), Answer::Wanted);
-        self.0.wanted.notify_all();
+        let _ = self.wake.get().map(|wake| wake.try_send(()));
         match answer {
             Answer::Unknown(reason) => Err(io::Error::new(io::ErrorKind::NotFound, reason)),
             _ => Err(io::ErrorKind::WouldBlock.into()),
         }
-    }
-}
-
-impl Drop for Names {
-    fn drop(&mut self) {
-        self.0.wanted.notify_all();
-    }
-}
-
-fn follow(shared: &Weak<Shared>) {
-    while let Some(shared) = shared.upgrade() {
-        let answers = shared.answers();
-        let waits = |answers: &mut BTreeMap<String, Answer>| {
-            !answers.values().any(|answer| *answer == Answer::Wanted)
-        };
-        let waited = shared.wanted.wait_timeout_while(answers, PAUSE, waits);
-        drop(waited.unwrap_or_else(PoisonError::into_inner));
-        if Arc::strong_count(&shared) == 1 {
-            return;
-        }
-        shared.look();
     }
 }
 

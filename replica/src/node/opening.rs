@@ -7,17 +7,18 @@ use std::time::Duration;
 use electrode::auth::Keys;
 use electrode::config::{Acks, EndpointConfig};
 use electrode::types::ReplicaId;
-use electrode::{Choice, Endpoint, kept};
+use electrode::{Choice, Endpoint};
 
+use super::builder::Builder;
 use super::driver::{Driver, DriverError};
 use super::key_source::KeySource;
 use super::memory;
 use crate::config::group::Group;
 use crate::config::key_file::KeyFileError;
-use crate::config::{ClusterConfig, Durability, LOSS_WINDOW_MS};
+use crate::config::{ClusterConfig, Durability};
 use crate::core::{Memory, ReplicaConfig, StartError};
 use crate::machine::{Maker, StateMachine};
-use crate::storage::{self, Empty, MemoryStorage, StorageError};
+use crate::storage::{self, MemoryStorage, StorageError};
 
 /// Why a member cannot start.
 #[derive(thiserror::Error)]
@@ -57,114 +58,28 @@ pub enum OpenError {
 /// Answers that a leader's kernel can give by itself.
 const ANSWERS: u32 = 4096;
 
-type ChangeEndpoint = dyn FnOnce(&mut EndpointConfig) + Send;
+/// A [`Builder`] for callers that run the [`Driver`] themselves.
+pub type Opening = Builder<Opened>;
 
-/// What a member is opened with.
-pub struct Opening {
-    group: Group,
-    one_machine: bool,
-    id: u8,
-    data_dir: Option<PathBuf>,
-    kernel_logs: PathBuf,
-    empty: Empty,
-    begins_with_all: bool,
-    keys: Option<KeySource>,
-    endpoint: Option<Box<ChangeEndpoint>>,
-    answers_again: bool,
-}
-
+#[doc(hidden)]
 impl Opening {
-    /// Member `id` of this group, without a directory.
     pub fn new(group: impl Into<Group>, id: u8) -> Self {
-        Self {
-            group: group.into(),
-            one_machine: false,
-            id,
-            data_dir: None,
-            kernel_logs: kept::DIR.into(),
-            empty: Empty::Wrong,
-            begins_with_all: true,
-            keys: None,
-            endpoint: None,
-            answers_again: false,
-        }
+        Self::with_launcher(group.into(), id, None)
     }
 
-    /// Keeps what must outlive the process here.
-    #[must_use]
-    pub fn data_dir(self, dir: impl Into<PathBuf>) -> Self {
-        Self { data_dir: Some(dir.into()), ..self }
-    }
-
-    /// Keeps the kernel's part of the log here instead of in [`kept::DIR`]: a directory of a BPF file system that outlives the
-    /// process. Only durability `process` has such a thing.
-    #[must_use]
-    pub fn kernel_logs(self, dir: impl Into<PathBuf>) -> Self {
-        Self { kernel_logs: dir.into(), ..self }
-    }
-
-    /// Whether this member starts for the very first time, and may find an empty directory (D6).
-    #[must_use]
-    pub fn bootstrap(self, first_start: bool) -> Self {
-        Self { empty: if first_start { Empty::New } else { self.empty }, ..self }
-    }
-
-    /// Whether this member takes the place of one whose directory is lost, and may find an empty one (D9). The lost one must not
-    /// run again.
-    #[must_use]
-    pub fn replaces_lost(self, is_lost: bool) -> Self {
-        Self { empty: if is_lost { Empty::Lost } else { self.empty }, ..self }
-    }
-
-    /// Whether a new group may begin although members are missing. If one of them belonged to this group before, all that it
-    /// knows is lost (D6).
-    #[must_use]
-    pub fn without_missing(self, without_missing: bool) -> Self {
-        Self { begins_with_all: !without_missing, ..self }
-    }
-
-    /// How much memory the state may take, instead of what the group's file says.
-    #[must_use]
-    pub fn state_bytes_max(mut self, bytes: u64) -> Self {
-        self.group.state_bytes_max = Some(bytes);
-        self
-    }
-
-    /// See [`Builder::loss_window`](crate::Builder::loss_window).
-    #[must_use]
-    pub fn loss_window(mut self, window: Duration) -> Self {
-        let (min, max) = LOSS_WINDOW_MS.into_inner();
-        self.group.loss_window = Some(window.clamp(Duration::from_millis(min), Duration::from_millis(max)));
-        self
-    }
-
-    /// Whether all members are on this machine and share its memory, though their addresses do not show it.
-    #[must_use]
-    pub fn one_machine(self, one_machine: bool) -> Self {
-        Self { one_machine, ..self }
-    }
-
-    /// Where the keys of a group that has some come from.
     #[must_use]
     pub fn keys(self, keys: Option<KeySource>) -> Self {
         Self { keys, ..self }
     }
 
-    /// Changes how the endpoint is opened: backend, hook, interface.
-    #[must_use]
-    pub fn endpoint(self, change: impl FnOnce(&mut EndpointConfig) + Send + 'static) -> Self {
-        Self { endpoint: Some(Box::new(change)), ..self }
+    pub fn open(self) -> Result<Opened, OpenError> {
+        self.open_replica()
     }
+}
 
-    /// Whether what is replicated says what its answers rest on ([`crate::Ground`]), so that a leader's kernel can repeat them. That takes
-    /// 6 MiB of locked memory.
-    #[must_use]
-    pub fn answers_again(self, answers_again: bool) -> Self {
-        Self { answers_again, ..self }
-    }
-
+impl<N> Builder<N> {
     /// Opens directory and endpoint, in the network namespace of this thread. All that takes privileges is done then.
-    pub fn open(mut self) -> Result<Opened, OpenError> {
+    pub(super) fn open_replica(mut self) -> Result<Opened, OpenError> {
         let (members, id) = (self.group.replicas.len(), ReplicaId(self.id));
         if id.index() >= members {
             return Err(OpenError::NoSuchMember { id: self.id, members });
@@ -175,7 +90,8 @@ impl Opening {
         let (durability, config_hash) = (self.group.durability, self.group.config_hash());
         let mut stored = match &self.data_dir {
             Some(dir) if durability == Durability::Process => {
-                let window = self.group.loss_window.unwrap_or(storage::LOSS_WINDOW_DEFAULT);
+                let window =
+                    self.loss_window.or(self.group.loss_window).unwrap_or(storage::LOSS_WINDOW_DEFAULT);
                 storage::process::open_with_window(
                     dir,
                     &self.kernel_logs,
@@ -211,7 +127,8 @@ impl Opening {
         }
         let replicas = &self.group.replicas;
         let beside = if self.one_machine { members } else { memory::members_beside(replicas, id.index()) };
-        let state_bytes_max = self.group.state_bytes_max.or_else(|| memory::state_bytes_max(beside));
+        let state_bytes_max =
+            self.state_bytes_max.or(self.group.state_bytes_max).or_else(|| memory::state_bytes_max(beside));
         let begins_with_all = self.begins_with_all;
         Ok(Opened {
             group: self.group,
@@ -226,23 +143,14 @@ impl Opening {
     }
 }
 
-impl fmt::Debug for Opening {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Opening")
-            .field("id", &self.id)
-            .field("data_dir", &self.data_dir)
-            .finish_non_exhaustive()
-    }
-}
-
 /// A member that holds its directory and its address, and needs no privileges any more.
 pub struct Opened {
-    group: Group,
+    pub(super) group: Group,
     begins_with_all: bool,
     state_bytes_max: Option<u64>,
-    id: ReplicaId,
+    pub(super) id: ReplicaId,
     keys: Option<KeySource>,
-    data_dir: Option<PathBuf>,
+    pub(super) data_dir: Option<PathBuf>,
     stored: storage::Opened,
     endpoint: Endpoint,
 }

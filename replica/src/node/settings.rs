@@ -2,7 +2,7 @@
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -10,51 +10,70 @@ use electrode::types::ReplicaId;
 
 use super::names::Names;
 use crate::config::group::Group;
+use crate::config::key_file::KeyFileError;
 use crate::config::{Batching, ClusterConfig, ConfigError, Durability, LogLevel, Timeouts};
 
 /// Has the member look for the others there, and says who has moved.
 type Locate<'a> = dyn FnMut(Vec<SocketAddr>) -> electrode::Result<Vec<String>> + 'a;
 
-/// Returns a warning about a file, if there is one.
-type FileCheck = fn(&Path) -> Option<String>;
+/// See [`Builder::on_reload`](crate::Builder::on_reload).
+pub(super) type ReloadHook = dyn FnMut(&Group) -> Option<String> + Send;
 
 /// Where a member's settings come from, and those that it has.
 #[derive(Debug)]
 pub struct SettingsSource {
-    path: PathBuf,
+    /// Without a file, only host names are tracked.
+    pub(super) path: Option<PathBuf>,
     asked: Arc<AtomicBool>,
-    current: Group,
+    pub(super) current: Group,
     /// Of the file, whatever the command line said.
     durability: Option<Durability>,
     set_log_level: fn(LogLevel),
-    file_checks: Vec<(PathBuf, FileCheck)>,
     names: Names,
     /// The file names a host that is being looked up.
     waits: bool,
 }
 
-/// Why other settings were not taken over.
+/// Why [`Admin::reload`](crate::Admin::reload) failed.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Refused {
+#[non_exhaustive]
+#[allow(missing_docs, reason = "the messages explain the fields")]
+pub enum ReloadError {
+    /// [`Builder::config_file`](crate::Builder::config_file) was not set.
+    #[error("this replica was started without a configuration file")]
+    NoConfigFile,
+    /// The node has stopped.
+    #[error("this replica has stopped")]
+    Stopped,
+    /// The key file is unreadable or invalid.
+    #[error(transparent)]
+    KeyFile(#[from] KeyFileError),
+    /// The configuration file is unreadable or invalid.
     #[error(transparent)]
     File(#[from] ConfigError),
+    /// The setting is fixed for the lifetime of the group.
     #[error("{0} cannot change while a group runs")]
-    Fixed(&'static str),
+    Immutable(&'static str),
+    /// The setting is only read at startup.
     #[error("changing {0} requires a restart of this replica")]
-    AtStart(&'static str),
+    NeedsRestart(&'static str),
+    /// A founding member has moved, and its entry lacks `first_address`.
     #[error(
         "replica {member} has the address {to}, but the group identifies it by {first}: add \
          `first_address = \"{first}\"` to its entry"
     )]
-    Unknown { member: usize, to: SocketAddr, first: String },
+    MissingFirstAddress { member: usize, to: SocketAddr, first: String },
+    /// The old and new timeouts cannot be in use together.
     #[error(
         "heartbeat_interval_ms = {heartbeat_ms} is incompatible with leader_timeout_ms = {timeout_ms}, \
          and both would be in use until all replicas have reloaded: change one setting on all replicas, \
          then the other"
     )]
-    TwoSteps { heartbeat_ms: u64, timeout_ms: u64 },
+    IncompatibleTimeouts { heartbeat_ms: u64, timeout_ms: u64 },
+    /// The node's own host name has a new address.
     #[error("this replica's host name now resolves to {0}: restart it so that the others can reach it")]
-    Elsewhere(IpAddr),
+    OwnAddressChanged(IpAddr),
+    /// The endpoint rejected the new addresses or keys.
     #[error(transparent)]
     Endpoint(#[from] electrode::Error),
 }
@@ -62,18 +81,15 @@ pub(super) enum Refused {
 impl SettingsSource {
     /// The file at `path`, read again whenever `asked` is set; `current` is what it said so far, with what was changed since.
     pub fn new(path: PathBuf, asked: Arc<AtomicBool>, current: Group) -> Self {
-        let durability = Group::load(&path).ok().map(|file| file.durability);
+        Self { asked, ..Self::of(Some(path), current) }
+    }
+
+    pub(super) fn of(path: Option<PathBuf>, current: Group) -> Self {
         let names = Names::new(&current);
-        Self {
-            path,
-            asked,
-            current,
-            durability,
-            set_log_level: drop,
-            file_checks: Vec::new(),
-            names,
-            waits: false,
-        }
+        let file =
+            path.as_ref().and_then(|path| Group::load_with(path, &mut |host| names.look_up(host)).ok());
+        let (asked, durability) = (Arc::default(), file.map(|file| file.durability));
+        Self { path, asked, current, durability, set_log_level: drop, names, waits: false }
     }
 
     /// The same, read again on SIGHUP, which no longer ends the process.
@@ -91,21 +107,14 @@ impl SettingsSource {
         Self { set_log_level: set, ..self }
     }
 
-    /// Runs `check` on an application's file, if there is one, at each reload. The warning that it returns is logged and
-    /// added to the result of the reload.
-    #[must_use]
-    pub fn with_file_check(mut self, path: Option<PathBuf>, check: FileCheck) -> Self {
-        self.file_checks.extend(path.map(|path| (path, check)));
-        self
-    }
-
-    pub(super) fn file_warnings(&self) -> impl Iterator<Item = String> {
-        self.file_checks.iter().filter_map(|(path, check)| check(path))
+    pub(super) fn request(&self) {
+        self.asked.store(true, Ordering::Relaxed);
     }
 
     /// Has the hosts followed that the file names.
     pub(super) fn begin(&self) -> std::io::Result<()> {
-        self.names.follow()
+        let is_static = self.path.is_none() && self.current.host_names.addresses.is_empty();
+        if is_static { Ok(()) } else { self.names.follow() }
     }
 
     /// Whether the file is to be read.
@@ -118,8 +127,8 @@ impl SettingsSource {
         &mut self,
         me: ReplicaId,
         locate: &mut Locate<'_>,
-    ) -> Result<Vec<String>, Refused> {
-        if !self.names.take_news() {
+    ) -> Result<Vec<String>, ReloadError> {
+        if self.waits || !self.names.take_news() {
             return Ok(Vec::new());
         }
         let Ok(mut replicas) = self.current.locate(&mut |host| self.names.look_up(host)) else {
@@ -129,7 +138,7 @@ impl SettingsSource {
         let found = std::mem::replace(&mut replicas[me.index()], own);
         let moved = locate(replicas.clone())?;
         self.current.replicas = replicas;
-        if found == own { Ok(moved) } else { Err(Refused::Elsewhere(found.ip())) }
+        if found == own { Ok(moved) } else { Err(ReloadError::OwnAddressChanged(found.ip())) }
     }
 
     /// Reads the file and has the endpoint follow it. All of it is taken over, or nothing; says what has changed. `None`: it will be
@@ -138,9 +147,10 @@ impl SettingsSource {
         &mut self,
         me: ReplicaId,
         locate: &mut Locate<'_>,
-    ) -> Result<Option<(&Group, Vec<String>)>, Refused> {
+    ) -> Result<Option<Vec<String>>, ReloadError> {
         self.waits = false;
-        let mut new = match Group::load_with(&self.path, &mut |host| self.names.look_up(host)) {
+        let path = self.path.as_ref().ok_or(ReloadError::NoConfigFile)?;
+        let mut new = match Group::load_with(path, &mut |host| self.names.look_up(host)) {
             Err(ConfigError::UnknownHost { source, .. }) if source.kind() == ErrorKind::WouldBlock => {
                 self.waits = true;
                 return Ok(None);
@@ -148,12 +158,12 @@ impl SettingsSource {
             read => read?,
         };
         if self.durability.is_some_and(|before| before != new.durability) {
-            return Err(Refused::Fixed("durability"));
+            return Err(ReloadError::Immutable("durability"));
         }
         new.durability = self.current.durability;
         check(&self.current, &new, me)?;
         if new.loss_window != self.current.loss_window {
-            return Err(Refused::AtStart("loss_window_ms"));
+            return Err(ReloadError::NeedsRestart("loss_window_ms"));
         }
         let mut changes = locate(new.replicas.clone())?;
         changes.extend(other_timeouts(&self.current.timeouts, &new.timeouts));
@@ -179,11 +189,11 @@ impl SettingsSource {
             Some(_) => {}
         }
         self.current = new;
-        Ok(Some((&self.current, changes)))
+        Ok(Some(changes))
     }
 }
 
-fn check(old: &ClusterConfig, new: &ClusterConfig, me: ReplicaId) -> Result<(), Refused> {
+fn check(old: &ClusterConfig, new: &ClusterConfig, me: ReplicaId) -> Result<(), ReloadError> {
     let fixed = [
         ("the number of voters", old.voters() != new.voters()),
         ("group", old.group != new.group),
@@ -192,12 +202,12 @@ fn check(old: &ClusterConfig, new: &ClusterConfig, me: ReplicaId) -> Result<(), 
         ("the presence of key_file", old.key_file.is_some() != new.key_file.is_some()),
     ];
     if let Some((what, _)) = fixed.into_iter().find(|(_, differs)| *differs) {
-        return Err(Refused::Fixed(what));
+        return Err(ReloadError::Immutable(what));
     }
     let heartbeat_ms = old.timeouts.heartbeat_interval_ms.max(new.timeouts.heartbeat_interval_ms);
     let timeout_ms = old.timeouts.leader_timeout_ms.min(new.timeouts.leader_timeout_ms);
     if timeout_ms < 2 * heartbeat_ms {
-        return Err(Refused::TwoSteps { heartbeat_ms, timeout_ms });
+        return Err(ReloadError::IncompatibleTimeouts { heartbeat_ms, timeout_ms });
     }
     let at_start = [
         ("the replica list by removing an entry", old.observers > new.observers),
@@ -217,11 +227,11 @@ fn check(old: &ClusterConfig, new: &ClusterConfig, me: ReplicaId) -> Result<(), 
     for member in 0..old.voters() {
         let (first, to) = (old.identity(member), new.replicas[member]);
         if new.identity(member) != first {
-            return Err(Refused::Unknown { member, to, first });
+            return Err(ReloadError::MissingFirstAddress { member, to, first });
         }
     }
     match at_start.into_iter().find(|(_, differs)| *differs) {
-        Some((what, _)) => Err(Refused::AtStart(what)),
+        Some((what, _)) => Err(ReloadError::NeedsRestart(what)),
         None => Ok(()),
     }
 }

@@ -46,19 +46,19 @@ impl SnapshotProbe {
 
     /// Returns a warning when a trial has failed. No trial follows that one.
     #[inline]
-    pub fn poll<M: StateMachine>(&mut self, replica: &Replica<M>, now: Instant) -> Option<String> {
+    pub fn poll<M: StateMachine>(&mut self, replica: &Replica<M>) -> Option<String> {
         let applied = replica.applied().0;
         let is_due = match self {
             Self::Waiting { until_op } => applied >= *until_op,
-            Self::Holding { until_op, deadline, .. } => applied >= *until_op || now >= *deadline,
+            Self::Holding { until_op, deadline, .. } => applied >= *until_op || Instant::now() >= *deadline,
             Self::Running(thread) => thread.is_finished(),
             Self::Ended => false,
         };
-        if is_due { self.advance(replica, now) } else { None }
+        if is_due { self.advance(replica) } else { None }
     }
 
     #[cold]
-    fn advance<M: StateMachine>(&mut self, replica: &Replica<M>, now: Instant) -> Option<String> {
+    fn advance<M: StateMachine>(&mut self, replica: &Replica<M>) -> Option<String> {
         let (applied, service) = (replica.applied().0, replica.service());
         let later = Self::Waiting { until_op: applied + applied.min(INTERVAL_OPS_MAX) };
         let is_skipped = service.state_bytes() > IMAGE_BYTES_MAX as u64
@@ -69,7 +69,7 @@ impl SnapshotProbe {
             Self::Waiting { .. } => Self::Holding {
                 image: service.machine().image(),
                 until_op: applied + HOLD_OPS,
-                deadline: now + HOLD_TIME,
+                deadline: Instant::now() + HOLD_TIME,
             },
             Self::Holding { image, .. } => thread::Builder::new()
                 .name("snapshot-probe".into())

@@ -1,5 +1,6 @@
 //! Members of one group in this process, over loopback, as the authors of services use them.
 
+mod admin;
 mod diverge;
 mod example;
 mod identity;

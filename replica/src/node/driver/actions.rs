@@ -3,10 +3,11 @@
 use electrode::Round;
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet};
 
-use super::keeping::Taking;
-use super::{Driver, DriverError};
+use super::diagnostics::report;
+use super::persistence::EventSink;
+use super::{Driver, DriverError, send_to};
 use crate::core::plant::Plant;
-use crate::core::{About, Action, GateRole, Warning};
+use crate::core::{Action, GateRole};
 use crate::machine::StateMachine;
 use crate::wire::codec;
 
@@ -36,8 +37,8 @@ impl<M: StateMachine> Driver<M> {
     /// and then, by which it hears its leader.
     fn targets(&mut self, commit: OpNumber) -> ReplicaSet {
         let config = self.replica.config();
-        if self.way.since >= self.to_all_at {
-            self.to_all_at = self.way.since + config.heartbeat_ns / 10;
+        if self.timer.start_ns >= self.to_all_at {
+            self.to_all_at = self.timer.start_ns + config.heartbeat_ns / 10;
             return self.peers;
         }
         let is_far = |(member, holds): &(ReplicaId, OpNumber)| {
@@ -57,9 +58,9 @@ impl<M: StateMachine> Driver<M> {
             {
                 return Ok(());
             }
-            self.carry()?;
+            self.send_calls()?;
             if !self.plants.has(Plant::P23) {
-                self.renew_answers();
+                self.read_cache.update(&mut self.endpoint, &mut self.replica, self.timer.start_ns);
             }
             let Some(action) = self.replica.next_action() else { return Ok(()) };
             if let Some(observer) = &mut self.inbox.observer {
@@ -72,7 +73,7 @@ impl<M: StateMachine> Driver<M> {
                     self.broadcast.push(last);
                 }
                 Action::Resend { first, last, commit, payload, targets } => {
-                    self.inbox.ways.doubt(targets);
+                    self.inbox.path_mtu.doubt(targets);
                     let round = self.round(first, last, commit);
                     self.endpoint.resend(&round, targets, &payload)?;
                 }
@@ -81,8 +82,12 @@ impl<M: StateMachine> Driver<M> {
                     let own = self.endpoint.ask_tails(number, targets)?;
                     self.replica.on_tail(self.replica.config().me, self.replica.view(), number, own);
                 }
-                Action::Send { to, message } => self.send_to(to, &codec::encode(&message))?,
-                Action::Reply { to, bytes } if to.port() == 0 => self.inbox.take_answer(to, &bytes),
+                Action::Send { to, message } => {
+                    send_to(&mut self.endpoint, &mut self.inbox.events, to, &codec::encode(&message))?
+                }
+                Action::Reply { to, bytes } if to.port() == 0 => {
+                    self.inbox.local.iter_mut().for_each(|local| local.reply(to, &bytes));
+                }
                 Action::Reply { to, bytes } => self.endpoint.send_message(to, &bytes)?,
                 Action::OpenGate { role, view, leader, last_op, .. } => {
                     if self.endpoint.keeps_log() {
@@ -101,7 +106,7 @@ impl<M: StateMachine> Driver<M> {
                 }
                 Action::FollowPlaces => self.follow_places(),
                 Action::Freeze => {
-                    self.inbox.ways.doubt(self.peers);
+                    self.inbox.path_mtu.doubt(self.peers);
                     self.freeze()?;
                 }
                 Action::SaveState { .. } | Action::SavePast(_) | Action::SaveMember { .. } => {
@@ -124,11 +129,7 @@ impl<M: StateMachine> Driver<M> {
                 Action::ExpectIncarnation { peer, incarnation } => {
                     self.endpoint.expect_incarnation(peer, incarnation);
                 }
-                Action::Warn(warning @ Warning::Silent { member }) => self.warn_of_silence(warning, member),
-                Action::Warn(warning @ Warning::Missing { members }) => {
-                    self.warn_of_missing(warning, members)
-                }
-                Action::Warn(warning) => self.inbox.events.warn(warning.about(), &warning.to_string()),
+                Action::Warn(warning) => report(warning, &self.endpoint, &mut self.inbox.events),
                 Action::Say(news) => self.inbox.events.news(news),
                 Action::Fatal(fatal) => {
                     // What is queued tells the others why.
@@ -151,25 +152,10 @@ impl<M: StateMachine> Driver<M> {
     pub(super) fn freeze_gate(&mut self) -> Result<(), DriverError> {
         let now = self.endpoint.now_ns();
         let Self { endpoint, replica, inbox, storage, .. } = self;
-        let mut taking = Taking { replica, storage: &mut **storage, inbox, now, kept: Ok(()) };
-        let frozen = endpoint.gate().freeze(&mut |event| taking.take(&event));
-        taking.kept?;
+        let mut sink = EventSink { replica, storage: &mut **storage, inbox, now, kept: Ok(()) };
+        let frozen = endpoint.gate().freeze(&mut |event| sink.take(&event));
+        sink.kept?;
         frozen?;
-        Ok(())
-    }
-
-    /// Sends to a member. What is too long, made so by a faulty leader, is lost: who misses it is no reason to stop.
-    pub(super) fn send_to(&mut self, to: ReplicaId, payload: &[u8]) -> Result<(), DriverError> {
-        if to.index() >= self.endpoint.members().len() {
-            // It votes, and the configuration here is an older one: the operator knows.
-            return Ok(());
-        }
-        match self.endpoint.send_to_member(to, payload) {
-            Err(error @ electrode::Error::TooLarge { .. }) => {
-                self.inbox.events.warn(About::member(to), &error.to_string())
-            }
-            sent => sent?,
-        }
         Ok(())
     }
 }

@@ -1,11 +1,11 @@
 //! What the member says of itself: to whoever asks by a datagram, and to its own process.
 
-use std::sync::PoisonError;
-
 use electrode::types::ReplicaId;
 
 use super::inbox::Asked;
 use super::{Driver, DriverError};
+use crate::client::queue::lock;
+use crate::core::stages::Stages;
 use crate::machine::StateMachine;
 use crate::node::process::{Node, NodeStatus};
 use crate::node::vitals::Vitals;
@@ -38,27 +38,18 @@ impl<M: StateMachine> Driver<M> {
     }
 
     fn status(&self) -> Result<NodeStatus, DriverError> {
-        let node = Node::of(&self.endpoint)?;
-        let keys = self.keys.as_ref().map(|keys| keys.held().clone());
-        let leaving = *self.leaving.lock().unwrap_or_else(PoisonError::into_inner);
-        let replica = self.replica.status();
-        let cut_off = self.replica.is_cut_off();
-        let syscalls = node.syscalls + self.offers;
-        let reloads = self.reloads();
-        let narrow = self.inbox.ways.narrow().iter().collect();
-        Ok(NodeStatus {
-            replica,
-            node: Node {
-                incarnation: self.incarnation,
-                keys,
-                leaving,
-                cut_off,
-                narrow,
-                reloads,
-                syscalls,
-                ..node
-            },
-        })
+        let counted = Node::of(&self.endpoint)?;
+        let node = Node {
+            incarnation: self.incarnation,
+            keys: self.reloader.key_ids(),
+            leaving: *lock(&self.leaving),
+            cut_off: self.replica.is_cut_off(),
+            narrow: self.inbox.path_mtu.narrow().iter().collect(),
+            reloads: self.reloader.status(self.endpoint.now_ns()),
+            syscalls: counted.syscalls + self.offers,
+            ..counted
+        };
+        Ok(NodeStatus { replica: self.replica.status(), node })
     }
 
     pub(super) fn answer_monitor(&mut self) -> Result<(), DriverError> {
@@ -69,7 +60,11 @@ impl<M: StateMachine> Driver<M> {
             let counts = |member| self.replica.electorate().has(member) || !self.replica.is_silent(member);
             self.monitor.tell(Vitals {
                 status: self.status()?,
-                stages: self.stages(),
+                stages: Stages {
+                    sent: self.timer.sent,
+                    applied: self.timer.applied,
+                    ..*self.replica.stages()
+                },
                 answers: *self.replica.answers(),
                 lag_ops: members()
                     .map(|member| self.replica.lag_ops(member).filter(|_| counts(member)))

@@ -6,10 +6,9 @@ use std::net::SocketAddr;
 use electrode::Event;
 use electrode::types::OpNumber;
 
-use super::super::hatch::Inside;
-use super::super::reception::{HERE, Reception};
 use super::events::Events;
-use super::narrow::Ways;
+use super::local::Local;
+use super::path_mtu::PathMtu;
 use super::votes::Wish;
 use crate::core::{About, Action, Replica};
 use crate::machine::StateMachine;
@@ -51,65 +50,16 @@ pub(super) struct Inbox {
     pub asked: VecDeque<Asked>,
     /// What operators ask for, and whose they are.
     pub wishes: VecDeque<(SocketAddr, Wish)>,
-    /// To the other members.
-    pub ways: Ways,
+    pub path_mtu: PathMtu,
     warned_at: u64,
     pub observer: Option<Box<dyn Observer>>,
     /// What an operator should know.
     pub events: Events,
     /// Requests of this process.
-    pub reception: Option<Reception>,
-    /// Clients of this process with sessions of their own.
-    pub inside: Option<Inside>,
-}
-
-/// Something that this process sends to its own replica.
-fn hand_in<M: StateMachine>(replica: &mut Replica<M>, now: u64, from: SocketAddr, payload: &[u8]) {
-    match Packet::parse(payload) {
-        Ok(Packet::Request(request)) => replica.on_request(now, from, request),
-        Ok(Packet::Part(part)) => replica.on_part(now, from, part),
-        Ok(Packet::Have(have)) => replica.on_have(now, from, have),
-        _ => debug_assert!(false, "a session sends nothing else"),
-    }
+    pub local: Option<Local>,
 }
 
 impl Inbox {
-    /// A request that this process sends to its own replica.
-    pub fn take_own<M: StateMachine>(&mut self, replica: &mut Replica<M>, now: u64, payload: &[u8]) {
-        hand_in(replica, now, HERE, payload);
-    }
-
-    /// What clients of this process have sent to its replica; how much that was.
-    pub fn take_inside<M: StateMachine>(&mut self, replica: &mut Replica<M>, now: u64) -> usize {
-        let Some(inside) = &mut self.inside else { return 0 };
-        inside.take(|from, payload| hand_in(replica, now, from, payload))
-    }
-
-    /// An answer of the own replica to somebody in this process.
-    pub fn take_answer(&mut self, to: SocketAddr, payload: &[u8]) {
-        if to != HERE {
-            self.inside.iter_mut().for_each(|inside| inside.reply(to, payload));
-        } else if let (Some(reception), Ok(packet)) = (&mut self.reception, Packet::parse(payload)) {
-            reception.calls.on_packet(&packet, reception.now());
-        }
-    }
-
-    /// Whether a packet answers a request of this process.
-    fn answers(&mut self, packet: &Packet<'_>) -> bool {
-        let Some(reception) = &mut self.reception else { return false };
-        let session = match packet {
-            Packet::Reply(reply) => reply.client,
-            Packet::Have(have) => have.client,
-            Packet::Part(part) => part.client,
-            _ => return false,
-        };
-        let knows = reception.calls.knows(session);
-        if knows {
-            reception.calls.on_packet(packet, reception.now());
-        }
-        knows
-    }
-
     pub fn take<M: StateMachine>(&mut self, replica: &mut Replica<M>, now: u64, event: &Event<'_>) {
         if let Some(observer) = &mut self.observer {
             observer.event(event);
@@ -126,7 +76,7 @@ impl Inbox {
             // Nobody can be answered there; those of this process come another way.
             Event::Message { from, .. } if from.port() == 0 => {}
             Event::Message { from, sender, incarnation, fresh, payload } => match Packet::parse(payload) {
-                Ok(packet) if self.answers(&packet) => {}
+                Ok(packet) if self.local.as_mut().is_some_and(|local| local.on_packet(&packet)) => {}
                 Ok(Packet::Request(request)) => replica.on_request(now, from, request),
                 Ok(Packet::Row(row)) => {
                     row.requests().for_each(|request| replica.on_request(now, from, request))
@@ -160,7 +110,7 @@ impl Inbox {
                     self.wishes.push_back((from, Wish::Place(wish)));
                 }
                 Ok(Packet::StatusReply { nonce, .. }) => {
-                    sender.into_iter().for_each(|sender| self.ways.hear(sender, nonce));
+                    sender.into_iter().for_each(|sender| self.path_mtu.hear(sender, nonce));
                 }
                 Ok(Packet::StatusRequest { .. } | Packet::ChangeVote(_) | Packet::ChangePlace(_)) => {}
                 Err(_) if self.wishes.len() < STATUS_MAX => {

@@ -1,27 +1,37 @@
-//! Who paces a state that is given away: the device if it can, else the replica.
+//! Paces outgoing snapshots with the interface's fq qdisc, if it has one. Otherwise the replica paces them.
 
-use super::Driver;
-use crate::core::About;
+use electrode::Endpoint;
+
+use super::events::Events;
+use crate::core::{About, Replica};
 use crate::machine::StateMachine;
 
-impl<M: StateMachine> Driver<M> {
-    /// The device is asked once for each transfer.
-    pub(super) fn pace_transfer(&mut self) {
-        if self.replica.fetchers().next().is_none() {
+#[derive(Default)]
+pub(super) struct SnapshotPacer {
+    /// Determined once per transfer.
+    device_paces: Option<bool>,
+}
+
+impl SnapshotPacer {
+    pub fn poll(
+        &mut self,
+        endpoint: &mut Endpoint,
+        replica: &mut Replica<impl StateMachine>,
+        events: &mut Events,
+    ) {
+        if replica.fetchers().next().is_none() {
             if self.device_paces.take() == Some(true) {
-                self.endpoint.set_pace(None);
-                self.replica.leave_pace_to_device(false);
+                endpoint.set_pace(None);
+                replica.leave_pace_to_device(false);
             }
         } else if self.device_paces.is_none() {
-            let paces = *self.device_paces.insert(self.endpoint.can_pace());
-            self.replica.leave_pace_to_device(paces);
+            let paces = *self.device_paces.insert(endpoint.can_pace());
+            replica.leave_pace_to_device(paces);
             if paces {
-                self.inbox
-                    .events
-                    .say(About::default(), "outgoing snapshots are paced by the interface's fq qdisc");
+                events.say(About::default(), "outgoing snapshots are paced by the interface's fq qdisc");
             }
         } else if self.device_paces == Some(true) {
-            self.endpoint.set_pace(self.replica.transfer_bytes_per_s());
+            endpoint.set_pace(replica.transfer_bytes_per_s());
         }
     }
 }

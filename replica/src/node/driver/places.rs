@@ -55,7 +55,7 @@ impl<M: StateMachine> Driver<M> {
             self.replica.add_member(self.endpoint.now_ns());
         }
         let peers = std::mem::replace(&mut self.peers, self.replica.config().others());
-        self.inbox.ways.doubt(self.peers.difference(peers));
+        self.inbox.path_mtu.doubt(self.peers.difference(peers));
         self.clients.iter().for_each(|clients| clients.follow(&self.listed, self.replica.places()));
         let moved = members.iter().enumerate().filter(|(member, now)| before.get(*member) != Some(now));
         Ok(moved.map(|(member, now)| format!("replica {member} is at {now}")).collect())

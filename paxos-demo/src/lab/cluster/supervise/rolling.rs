@@ -6,12 +6,13 @@ use std::time::{Duration, Instant};
 
 use super::request::{Asker, News, Requests};
 use super::{Down, LOOK, Supervisor};
-use crate::cli::moment::{Lookout, leader};
 use crate::cli::stop::Stop;
 use crate::lab::cluster::ClusterError;
 use crate::lab::cluster::process::last_words;
 use crate::store::client::Client;
 use electrode_replica::node::config::Durability;
+use electrode_replica::node::safe_to_stop::StopCheck;
+use electrode_replica::node::status_client::leader;
 
 /// How long a replica may take to leave, or to come back: a large state has to be fetched.
 const PATIENCE: Duration = Duration::from_secs(600);
@@ -71,7 +72,7 @@ impl Supervisor {
         stop: &Stop,
     ) -> Result<usize, ClusterError> {
         let since = Instant::now();
-        let mut lookout = Lookout::default();
+        let mut check = StopCheck::default();
         let mut told = None;
         loop {
             self.tend()?;
@@ -86,11 +87,13 @@ impl Supervisor {
             } else if self.cluster.spec.replicas == 1 {
                 return Ok(0);
             } else {
-                let look =
-                    lookout.wait(client, None, LOOK).map_err(ClusterError::system("query the status"))?;
+                let look = client
+                    .status_client()
+                    .and_then(|client| check.wait(&client, None, LOOK))
+                    .map_err(ClusterError::system("query the status"))?;
                 match look {
                     (statuses, None) => return Ok(leader(&statuses).map_or(0, |replica| replica.id.index())),
-                    (_, Some(obstacle)) => obstacle,
+                    (_, Some(obstacle)) => obstacle.to_string(),
                 }
             };
             if since.elapsed() > PATIENCE {

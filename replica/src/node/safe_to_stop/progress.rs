@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use electrode::types::{OpNumber, View};
 
-use electrode_replica::wire::progress::{ProgressQuery, ProgressReport};
+use crate::wire::progress::{ProgressQuery, ProgressReport};
 
 /// The target stays fixed for this long, so that a slow voter can reach it while the log grows.
 const TARGET_LIFETIME: Duration = Duration::from_secs(1);

@@ -1,4 +1,4 @@
-//! When a group can do without one of its replicas for a while.
+//! The safe-to-stop check: whether a group can spare one of its replicas.
 
 mod progress;
 
@@ -9,35 +9,69 @@ use std::time::{Duration, Instant};
 use electrode::types::OpNumber;
 
 use self::progress::ProgressCheck;
-use crate::store::client::Client;
-use crate::store::session::random_id;
-use electrode_replica::core::status::{RoleName, Status};
-use electrode_replica::node::process::{Leaving, NodeStatus};
-use electrode_replica::wire::progress::ProgressReport;
+use super::status_client::{ANSWER_TIMEOUT, StatusClient, leader, voters};
+use crate::client::session::random_id;
+use crate::core::status::{RoleName, Status};
+use crate::node::process::{Leaving, NodeStatus};
+use crate::wire::progress::ProgressReport;
 
-/// How long each replica has for its answer.
-pub(super) const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
-/// Between two looks of [`Lookout::wait`].
+/// The pause between two rounds.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// Looks at a group until the moment has come.
+/// Why the group cannot spare a member now. The numbers are member IDs.
+#[derive(Copy, Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum NotSafe {
+    /// No leader responded.
+    #[error("there is no leader")]
+    NoLeader,
+    /// A voter, with its role and view, has not joined the leader's view.
+    #[error("replica {0} is not ready ({1:?} in view {2})")]
+    NotReady(u8, RoleName, u64),
+    /// A follower does not hear the leader.
+    #[error("replica {0} has no contact with a leader")]
+    Partitioned(u8),
+    /// A voter lacks committed ops.
+    #[error("replica {0} has not caught up")]
+    Lagging(u8),
+    /// A needed voter has announced its own stop.
+    #[error("replica {0} is shutting down")]
+    Stopping(u8),
+    /// A needed voter is down or unreachable.
+    #[error("replica {0} does not respond")]
+    Unreachable(u8),
+    /// A needed voter responds, but makes no progress.
+    #[error("replica {0} does not acknowledge new ops (check its disk and its link to the leader)")]
+    Stalled(u8),
+    /// The member holds the only copy.
+    #[error("there is no other voter")]
+    OnlyVoter,
+    /// The check needs another round.
+    #[error("replication progress is not confirmed yet")]
+    Unconfirmed,
+    /// The socket failed.
+    #[error("cannot query the group: {0}")]
+    Io(io::ErrorKind),
+}
+
+/// Compares successive status rounds.
 #[derive(Debug, Default)]
-pub(crate) struct Lookout {
-    /// Replicas answer one after the other: what one had committed at an earlier look, all must hold now.
+pub struct StopCheck {
+    /// The commit number of the previous round. Replicas respond at different times, so all must hold this one, not the current one.
     committed: Option<OpNumber>,
     progress: ProgressCheck,
     /// Voters that had not acknowledged the probe in the last round.
     stalled: Vec<usize>,
 }
 
-/// What replicas said of themselves, and why this is not the moment, if it is not.
-pub(crate) type Look = (Vec<Option<NodeStatus>>, Option<String>);
+/// The statuses of a round, and why a stop is not safe, if it is not.
+pub type Round = (Vec<Option<NodeStatus>>, Option<NotSafe>);
 
-impl Lookout {
-    /// Whether `leaving` may be stopped now, or any one of them. It takes two looks at least.
-    pub(super) fn look(&mut self, client: &mut Client, leaving: Option<usize>) -> io::Result<Look> {
+impl StopCheck {
+    /// Checks whether `leaving`, or else any one replica, may stop. That takes at least two rounds.
+    pub fn round(&mut self, client: &StatusClient, leaving: Option<usize>) -> io::Result<Round> {
         let (query, mut reports) = (self.progress.query(), BTreeMap::new());
-        let founders = client.group().voters();
+        let founders = client.group.voters();
         // Removed members stay listed, and may never respond again.
         let sufficient = |statuses: &[Option<NodeStatus>]| {
             let mut needed = voters(statuses, founders).into_iter().chain(leaving);
@@ -71,50 +105,35 @@ impl Lookout {
     }
 
     /// Voters that made no progress, as of the last round.
-    pub(super) fn stalled(&self) -> &[usize] {
+    pub fn stalled(&self) -> &[usize] {
         &self.stalled
     }
 
-    /// Looks until the moment has come, or for so long, and twice at least; the last look.
-    pub(crate) fn wait(
+    /// Repeats rounds until a stop is safe or the time is up, and returns the last.
+    pub fn wait(
         &mut self,
-        client: &mut Client,
+        client: &StatusClient,
         leaving: Option<usize>,
         timeout: Duration,
-    ) -> io::Result<Look> {
+    ) -> io::Result<Round> {
         let deadline = Instant::now() + timeout;
         let mut is_first = self.committed.is_none();
         loop {
-            let look = self.look(client, leaving)?;
-            if look.1.is_none() || !std::mem::take(&mut is_first) && Instant::now() >= deadline {
-                return Ok(look);
+            let round = self.round(client, leaving)?;
+            if round.1.is_none() || !std::mem::take(&mut is_first) && Instant::now() >= deadline {
+                return Ok(round);
             }
             std::thread::sleep(PAUSE);
         }
     }
 }
 
-/// Who leads, if anybody does.
-pub(crate) fn leader(statuses: &[Option<NodeStatus>]) -> Option<&Status> {
-    let answers = statuses.iter().flatten().map(|status| &status.replica);
-    answers.filter(|replica| replica.role == RoleName::Leader).max_by_key(|replica| replica.view)
-}
-
-/// Who votes, as the latest leader says, or without one whoever was in the latest view; the first ones if that never changed. They may be
-/// more than a client's cluster.toml has.
-pub(crate) fn voters(statuses: &[Option<NodeStatus>], founders: usize) -> Vec<usize> {
-    let answers = statuses.iter().flatten().map(|status| &status.replica);
-    let latest = answers.max_by_key(|replica| (replica.role == RoleName::Leader, replica.view));
-    let voters = latest.and_then(|replica| replica.voters.as_ref());
-    voters.map_or((0..founders).collect(), |voters| voters.iter().map(|id| id.index()).collect())
-}
-
 fn serves(status: &NodeStatus) -> bool {
     matches!(status.replica.role, RoleName::Leader | RoleName::Follower) && !status.node.cut_off
 }
 
-/// Whether those that stay are enough to commit.
-pub(super) fn can_go_on(
+/// Whether the remaining voters can commit.
+pub fn has_quorum_without(
     statuses: &[Option<NodeStatus>],
     voters: &[usize],
     stalled: &[usize],
@@ -134,7 +153,7 @@ fn obstacle(
     committed: Option<OpNumber>,
     stalled: Option<&[usize]>,
     leaving: Option<usize>,
-) -> Option<String> {
+) -> Option<NotSafe> {
     let answers = || voters.iter().filter_map(|id| Some(&statuses.get(*id)?.as_ref()?.replica));
     let cut_off = |id: usize| statuses[id].as_ref().is_some_and(|status| status.node.cut_off);
     if answers().any(|replica| Some(replica.id.index()) == leaving && replica.last_op == OpNumber(0)) {
@@ -142,7 +161,7 @@ fn obstacle(
         return None;
     }
     let Some(leader) = leader(statuses) else {
-        return Some("there is no leader".into());
+        return Some(NotSafe::NoLeader);
     };
     let goes = |id: usize| {
         statuses.get(id).and_then(Option::as_ref).is_some_and(|status| status.node.leaving == Leaving::Now)
@@ -152,13 +171,13 @@ fn obstacle(
     for replica in stay() {
         let (id, view, last_op) = (replica.id, replica.view, replica.last_op);
         if !matches!(replica.role, RoleName::Leader | RoleName::Follower) || view != leader.view {
-            return Some(format!("replica {id} is not ready ({:?} in view {view})", replica.role));
+            return Some(NotSafe::NotReady(id.0, replica.role, view.0));
         }
         if replica.role == RoleName::Follower && cut_off(id.index()) {
-            return Some(format!("replica {id} has no contact with a leader"));
+            return Some(NotSafe::Partitioned(id.0));
         }
         if committed.is_some_and(|committed| last_op < committed) {
-            return Some(format!("replica {id} has not caught up"));
+            return Some(NotSafe::Lagging(id.0));
         }
     }
     let members = voters.len();
@@ -167,22 +186,18 @@ fn obstacle(
     let needed = (members / 2 + 1).min(members - 1).max(1);
     if left < needed {
         if let Some(id) = voters.iter().find(|id| Some(**id) != leaving && goes(**id)) {
-            return Some(format!("replica {id} is shutting down"));
+            return Some(NotSafe::Stopping(*id as u8));
         }
         let silent = voters.iter().find(|id| statuses.get(**id).is_none_or(Option::is_none));
-        return Some(
-            silent.map_or("there is no other voter".into(), |id| format!("replica {id} does not respond")),
-        );
+        return Some(silent.map_or(NotSafe::OnlyVoter, |id| NotSafe::Unreachable(*id as u8)));
     }
     let is_stalled = |replica: &&Status| stalled.is_some_and(|stalled| stalled.contains(&replica.id.index()));
     if let Some(Status { id, .. }) = stay().find(is_stalled)
         && left < needed + stay().filter(is_stalled).count()
     {
-        return Some(format!(
-            "replica {id} does not acknowledge new ops (check its disk and its link to the leader)"
-        ));
+        return Some(NotSafe::Stalled(id.0));
     }
-    (committed.is_none() || stalled.is_none()).then(|| "replication progress is not confirmed yet".into())
+    (committed.is_none() || stalled.is_none()).then_some(NotSafe::Unconfirmed)
 }
 
 #[cfg(test)]
@@ -200,10 +215,11 @@ mod tests {
         leaving: Option<usize>,
     ) -> Option<String> {
         super::obstacle(statuses, &everybody(statuses), committed, Some(&[]), leaving)
+            .map(|reason| reason.to_string())
     }
 
-    fn can_go_on(statuses: &[Option<NodeStatus>], leaving: usize) -> bool {
-        super::can_go_on(statuses, &everybody(statuses), &[], leaving)
+    fn has_quorum_without(statuses: &[Option<NodeStatus>], leaving: usize) -> bool {
+        super::has_quorum_without(statuses, &everybody(statuses), &[], leaving)
     }
 
     fn group(roles: &[RoleName]) -> Vec<Option<NodeStatus>> {
@@ -222,11 +238,10 @@ mod tests {
     fn a_group_that_is_gone_is_not_waited_for() {
         // It hears, and says nothing.
         let nobody = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
-        let config =
-            electrode_replica::node::config::ClusterConfig::new(7, vec![nobody.local_addr().unwrap()]);
-        let mut client = Client::open(crate::store::session::Group::new(&config)).unwrap();
-        let (statuses, obstacle) = Lookout::default().wait(&mut client, None, Duration::ZERO).unwrap();
-        assert_eq!((statuses, obstacle), (vec![None], Some("there is no leader".into())));
+        let config = crate::node::config::ClusterConfig::new(7, vec![nobody.local_addr().unwrap()]);
+        let client = StatusClient::open(crate::client::session::Group::new(&config)).unwrap();
+        let (statuses, obstacle) = StopCheck::default().wait(&client, None, Duration::ZERO).unwrap();
+        assert_eq!((statuses, obstacle), (vec![None], Some(NotSafe::NoLeader)));
     }
 
     /// The obstacles for any one of them, and for the first one.
@@ -273,9 +288,9 @@ mod tests {
         assert_eq!(whys(&five), [""; 2]);
         five[3] = None;
         assert_eq!(whys(&five), ["replica 3 does not respond"; 2]);
-        assert!(can_go_on(&five, 4) && !can_go_on(&five, 0));
+        assert!(has_quorum_without(&five, 4) && !has_quorum_without(&five, 0));
         assert_eq!(whys(&group(&[Follower, Leader])), [""; 2], "the other one keeps everything");
-        assert!(!can_go_on(&group(&[Follower, Leader]), 0), "but it cannot go on");
+        assert!(!has_quorum_without(&group(&[Follower, Leader]), 0), "but it cannot go on");
         assert_eq!(whys(&group(&[Leader])), ["there is no other voter"; 2]);
     }
 
@@ -289,7 +304,12 @@ mod tests {
         for leaving in [None, Some(0)] {
             assert!(why(None, leaving).is_some(), "progress is not known yet");
             assert_eq!(why(Some(&[3]), leaving), None);
-            assert!(why(Some(&[3, 4]), leaving).unwrap().starts_with("replica 3 does not acknowledge"));
+            assert!(
+                why(Some(&[3, 4]), leaving)
+                    .unwrap()
+                    .to_string()
+                    .starts_with("replica 3 does not acknowledge")
+            );
         }
         assert_eq!(why(Some(&[3, 4]), Some(4)), None);
     }
@@ -304,11 +324,11 @@ mod tests {
         assert_eq!(voters(&four, 3), [1, 3]);
         four[3] = None;
         let why = super::obstacle(&four, &[1, 3], Some(OpNumber(90)), Some(&[]), Some(1));
-        assert_eq!(why.as_deref(), Some("replica 3 does not respond"));
-        assert!(!super::can_go_on(&four, &[1, 3], &[], 1));
+        assert_eq!(why, Some(NotSafe::Unreachable(3)));
+        assert!(!super::has_quorum_without(&four, &[1, 3], &[], 1));
         // Whoever asks may have an older file.
         let why = super::obstacle(&four[..3], &[1, 3], Some(OpNumber(90)), Some(&[]), Some(1));
-        assert_eq!(why.as_deref(), Some("replica 3 does not respond"));
-        assert!(!super::can_go_on(&four[..3], &[1, 3], &[], 1));
+        assert_eq!(why, Some(NotSafe::Unreachable(3)));
+        assert!(!super::has_quorum_without(&four[..3], &[1, 3], &[], 1));
     }
 }

@@ -1,49 +1,50 @@
-//! Networks that drop long packets without a word, as tunnels do whose hosts have an MTU that is too large for them. No kernel hears
-//! of it, and nothing but short messages gets through. So members ask each other now and then, by a long question and a short one.
+//! Detects path MTU black holes: paths that drop large packets without an ICMP error, as misconfigured tunnels do.
+//! A member sends a large and a small probe to each peer whose path is suspect.
 
+use electrode::Endpoint;
 use electrode::abi::{HEADER_BYTES, MEMBERS_MAX};
 use electrode::types::{ReplicaId, ReplicaSet};
 
-use super::{Driver, DriverError};
+use super::events::Events;
+use super::send_to;
 use crate::client::session::SHORT_BYTES;
-use crate::core::About;
+use crate::core::{About, Replica};
 use crate::machine::StateMachine;
 use crate::wire::message::encode_status_request;
 
-/// Between two questions, while members answer short ones alone, and to those that answer none. What cannot travel is to be found out
-/// before a leader without answers steps down.
+/// Probe intervals. A black hole must be found before a leader without acknowledgements steps down.
 const SOON_NS: u64 = 100_000_000;
 const PAUSE_NS: u64 = 500_000_000;
 /// What an operator may try first.
 const FIRST_MTU: usize = 1300;
-/// So many times in a row only the short question is answered before a way counts as narrow.
+/// A path is a black hole after this many rounds in which only the small probe gets a response.
 const LOSSES: u8 = 4;
-/// Nonces of the questions.
+/// Nonces of the probes.
 const SHORT: u64 = 0;
 const LONG: u64 = 1;
 
-/// The ways to the other members.
+/// The state of the paths to the peers.
 #[derive(Debug, Default)]
-pub(super) struct Ways {
-    /// Members who have answered no long question since there was reason to ask one.
+pub(super) struct PathMtu {
+    /// Peers that have not responded to a large probe since they became suspect.
     doubted: ReplicaSet,
-    /// Some of them since the last questions.
+    /// Whether a peer became suspect since the last round.
     is_news: bool,
     narrow: ReplicaSet,
     ask_at: u64,
-    /// Who has answered since the last questions.
+    /// Peers that responded in this round, by nonce.
     heard: [ReplicaSet; 2],
     losses: [u8; MEMBERS_MAX],
 }
 
-impl Ways {
-    /// A life begins, a view ends, or something had to be sent again.
+impl PathMtu {
+    /// Schedules probes: at startup, when a view ends, and after a retransmission.
     pub fn doubt(&mut self, members: ReplicaSet) {
         self.is_news |= !members.difference(self.doubted).is_empty();
         self.doubted = ReplicaSet::from_mask(self.doubted.mask() | members.mask());
     }
 
-    /// A member answers a question.
+    /// Records the response to a probe.
     pub fn hear(&mut self, from: ReplicaId, nonce: u64) {
         if let SHORT | LONG = nonce {
             let heard = &mut self.heard[nonce as usize];
@@ -51,7 +52,7 @@ impl Ways {
         }
     }
 
-    /// Who gets short packets alone.
+    /// Peers behind a black hole.
     pub fn narrow(&self) -> ReplicaSet {
         self.narrow
     }
@@ -60,7 +61,7 @@ impl Ways {
         now >= self.ask_at && !self.doubted.is_empty()
     }
 
-    /// Judges what came since the last questions, and begins new ones. Whose ways have changed.
+    /// Evaluates a round and starts the next. Returns the peers whose state has changed.
     fn turn(&mut self, now: u64) -> ReplicaSet {
         let before = self.narrow;
         let [short, long] = std::mem::take(&mut self.heard);
@@ -79,24 +80,27 @@ impl Ways {
         self.ask_at = now + if is_urgent { SOON_NS } else { PAUSE_NS };
         ReplicaSet::from_mask(before.mask() ^ self.narrow.mask())
     }
-}
 
-impl<M: StateMachine> Driver<M> {
-    /// Asks where there is reason to. What gets through to everybody bounds the batches.
-    pub(super) fn look_at_ways(&mut self) -> Result<(), DriverError> {
-        let now = self.way.since;
+    /// Sends the probes that are due, and limits the packet size on the paths that need it.
+    pub fn poll(
+        &mut self,
+        endpoint: &mut Endpoint,
+        replica: &Replica<impl StateMachine>,
+        events: &mut Events,
+        now: u64,
+    ) -> electrode::Result<()> {
         // A simulated network has no length.
-        if !self.inbox.ways.is_due(now) || self.endpoint.choice().backend == "simulated" {
+        if !self.is_due(now) || endpoint.choice().backend == "simulated" {
             return Ok(());
         }
-        let changed = self.inbox.ways.turn(now);
-        let narrow = self.inbox.ways.narrow;
+        let changed = self.turn(now);
+        let narrow = self.narrow;
         for member in changed.iter() {
-            let address = self.endpoint.members()[member.index()];
+            let address = endpoint.members()[member.index()];
             let about = About::member(member).at(address);
             // Of IP and ICMP.
             let (ip, headers) = (address.ip(), if address.is_ipv4() { 28 } else { 48 });
-            let config = self.replica.config();
+            let config = replica.config();
             if narrow.contains(member) && config.jumbo_bytes_max > config.payload_bytes_max {
                 let text = format!(
                     "path MTU black hole: large packets are lost between this replica and replica \
@@ -105,7 +109,7 @@ impl<M: StateMachine> Driver<M> {
                      remove `mtu` from cluster.toml and set the hosts' interfaces to an MTU of 1500",
                     config.jumbo_bytes_max + HEADER_BYTES,
                 );
-                self.inbox.events.warn_anew(about, &text, 0);
+                events.warn_anew(about, &text, 0);
             } else if narrow.contains(member) {
                 let text = format!(
                     "path MTU black hole: large packets are lost between this replica and replica \
@@ -116,24 +120,24 @@ impl<M: StateMachine> Driver<M> {
                     FIRST_MTU - headers,
                     FIRST_MTU,
                 );
-                self.inbox.events.warn_anew(about, &text, 0);
+                events.warn_anew(about, &text, 0);
             } else {
-                self.inbox.events.say(about, &format!("large packets reach replica {member} again"));
+                events.say(about, &format!("large packets reach replica {member} again"));
             }
         }
-        // The question itself must not go in pieces.
-        self.endpoint.set_narrow(ReplicaSet::EMPTY, 0);
+        // The probe itself must not go in pieces.
+        endpoint.set_narrow(ReplicaSet::EMPTY, 0);
         // The long one first: a member that is asked by many at once leaves the last ones out.
-        for (nonce, bytes) in [(LONG, self.replica.datagram_bytes_max()), (SHORT, SHORT_BYTES)] {
-            let mut question = Vec::new();
-            encode_status_request(nonce, bytes, &mut question);
-            for member in self.inbox.ways.doubted.iter() {
-                self.send_to(member, &question)?;
+        for (nonce, bytes) in [(LONG, replica.datagram_bytes_max()), (SHORT, SHORT_BYTES)] {
+            let mut probe = Vec::new();
+            encode_status_request(nonce, bytes, &mut probe);
+            for member in self.doubted.iter() {
+                send_to(endpoint, events, member, &probe)?;
             }
             // Otherwise the two would travel joined, and be lost together.
-            self.endpoint.flush()?;
+            endpoint.flush()?;
         }
-        self.endpoint.set_narrow(narrow, SHORT_BYTES);
+        endpoint.set_narrow(narrow, SHORT_BYTES);
         Ok(())
     }
 }
@@ -143,28 +147,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_way_is_narrow_if_only_short_questions_are_answered() {
+    fn a_way_is_narrow_if_only_short_probes_are_answered() {
         let [one, two] = [1, 2].map(ReplicaId);
-        let mut ways = Ways::default();
-        assert!(!ways.is_due(u64::MAX), "nobody doubts");
-        ways.doubt(ReplicaSet::EMPTY.with(one).with(two));
+        let mut path_mtu = PathMtu::default();
+        assert!(!path_mtu.is_due(u64::MAX), "nobody doubts");
+        path_mtu.doubt(ReplicaSet::EMPTY.with(one).with(two));
         // Member 2 is silent.
-        let turn = |ways: &mut Ways, answered: &[u64]| {
-            answered.iter().for_each(|nonce| ways.hear(one, *nonce));
-            ways.turn(0)
+        let turn = |path_mtu: &mut PathMtu, answered: &[u64]| {
+            answered.iter().for_each(|nonce| path_mtu.hear(one, *nonce));
+            path_mtu.turn(0)
         };
         for _ in 0..2 {
             for _ in 1..LOSSES {
-                assert!(turn(&mut ways, &[SHORT]).is_empty());
+                assert!(turn(&mut path_mtu, &[SHORT]).is_empty());
             }
-            assert!(turn(&mut ways, &[SHORT, LONG]).is_empty(), "one got through");
+            assert!(turn(&mut path_mtu, &[SHORT, LONG]).is_empty(), "one got through");
         }
         for _ in 1..LOSSES {
-            assert!(turn(&mut ways, &[SHORT]).is_empty() && turn(&mut ways, &[]).is_empty());
+            assert!(turn(&mut path_mtu, &[SHORT]).is_empty() && turn(&mut path_mtu, &[]).is_empty());
         }
         let one = ReplicaSet::EMPTY.with(one);
-        assert_eq!((turn(&mut ways, &[SHORT]), ways.narrow), (one, one));
-        assert_eq!((turn(&mut ways, &[LONG]), ways.narrow), (one, ReplicaSet::EMPTY), "it is mended");
-        assert_eq!(ways.doubted, ReplicaSet::EMPTY.with(two));
+        assert_eq!((turn(&mut path_mtu, &[SHORT]), path_mtu.narrow), (one, one));
+        assert_eq!((turn(&mut path_mtu, &[LONG]), path_mtu.narrow), (one, ReplicaSet::EMPTY), "it is mended");
+        assert_eq!(path_mtu.doubted, ReplicaSet::EMPTY.with(two));
     }
 }

@@ -1,11 +1,11 @@
-//! Durability `process`: what outlives this process, and what an orderly end leaves behind.
+//! Writes what must be stored before the replica continues: its metadata and, with durability `process`, drained log entries.
 
 use electrode::types::OpNumber;
 use electrode::{Event, Keeping};
 
 use super::inbox::Inbox;
 use super::{Driver, DriverError};
-use crate::core::Replica;
+use crate::core::{About, Action, Replica};
 use crate::machine::StateMachine;
 use crate::storage::{KernelLog, Storage, StorageError};
 
@@ -13,7 +13,7 @@ use crate::storage::{KernelLog, Storage, StorageError};
 const STEP_OPS: u64 = 16;
 
 /// Takes what an endpoint hands over. A failure to keep it ends the replica.
-pub(super) struct Taking<'a, M> {
+pub(super) struct EventSink<'a, M> {
     pub replica: &'a mut Replica<M>,
     pub storage: &'a mut dyn Storage,
     pub inbox: &'a mut Inbox,
@@ -21,7 +21,7 @@ pub(super) struct Taking<'a, M> {
     pub kept: Result<(), StorageError>,
 }
 
-impl<M: StateMachine> Taking<'_, M> {
+impl<M: StateMachine> EventSink<'_, M> {
     pub fn take(&mut self, event: &Event<'_>) {
         match event {
             Event::Keep(keeping) => self.kept = self.keep(keeping),
@@ -61,14 +61,56 @@ impl<M: StateMachine> Taking<'_, M> {
     }
 }
 
+/// What is to be written next.
+#[derive(Debug, Default)]
+pub(super) struct Saving {
+    pub next: Option<Action>,
+    /// The operator knows that it cannot be written.
+    told: bool,
+}
+
 impl<M: StateMachine> Driver<M> {
+    /// Writes what must be on disk before anything that follows; whether it is. A replica that holds in memory what the group may
+    /// need waits for a disk that takes nothing.
+    pub(super) fn save(&mut self, action: Action) -> Result<bool, DriverError> {
+        // What was said before need not wait for the disk.
+        self.endpoint.flush()?;
+        let saved = match &action {
+            Action::SaveState { view, last_normal_view } => self.storage.save_state(*view, *last_normal_view),
+            Action::SavePast(past) => self.storage.save_past(past),
+            Action::SaveMember { peer, born } => self.storage.save_member(*peer, *born),
+            _ => Ok(()),
+        };
+        match saved {
+            Err(StorageError::Io { what, path, source }) if !self.replica.config().durable => {
+                if !std::mem::replace(&mut self.saving.told, true) {
+                    self.inbox.events.warn(
+                        About::default(),
+                        &format!(
+                            "{what} {}: {source}. This replica keeps its state and waits until the write \
+                         succeeds: is the disk full?",
+                            path.display()
+                        ),
+                    );
+                }
+                self.saving.next = Some(action);
+                Ok(false)
+            }
+            saved => {
+                self.saving.told = false;
+                self.replica.on_saved(self.endpoint.now_ns());
+                Ok(saved.map(|()| true)?)
+            }
+        }
+    }
+
     /// The endpoint keeps its part of the log there.
     pub(crate) fn close_with(&mut self, log: Option<KernelLog>) {
         self.kernel_log = log;
     }
 
     /// The end of an orderly life: nothing is acknowledged any more, and what was outlives the machine.
-    pub(super) fn close(&mut self) -> Result<(), DriverError> {
+    pub(crate) fn close(&mut self) -> Result<(), DriverError> {
         let Some(log) = self.kernel_log.take() else { return Ok(()) };
         self.freeze_gate()?;
         self.storage.end();
@@ -89,8 +131,13 @@ mod tests {
     fn steps(commit_first: bool) -> u64 {
         let (mut replica, mut inbox) = (following(3), Inbox::default());
         let mut storage = MemoryStorage::without_directory(ReplicaId(1), 0).storage;
-        let mut taking =
-            Taking { replica: &mut replica, storage: &mut *storage, inbox: &mut inbox, now: 0, kept: Ok(()) };
+        let mut sink = EventSink {
+            replica: &mut replica,
+            storage: &mut *storage,
+            inbox: &mut inbox,
+            now: 0,
+            kept: Ok(()),
+        };
         let (view, commit, command) = (View(0), OpNumber(20 * STEP_OPS), set("v"));
         let payload = &payload(&[(1, 1, &command[..]); STEP_OPS as usize]);
         let mut events: Vec<_> = (0..20)
@@ -99,7 +146,7 @@ mod tests {
             .collect();
         events.insert(if commit_first { 0 } else { events.len() }, Event::Commit { view, commit });
         let mut steps = 0;
-        events.iter().for_each(|event| taking.take_in_steps(event, || steps += 1));
+        events.iter().for_each(|event| sink.take_in_steps(event, || steps += 1));
         assert_eq!(replica.applied(), commit);
         steps
     }

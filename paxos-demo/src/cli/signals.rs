@@ -1,0 +1,87 @@
+//! The signals of a replica. SIGTERM is a planned stop, which [`CANCEL`] cancels while the replica still waits for the group.
+//! SIGINT or a second SIGTERM stops it at once. SIGHUP reloads its files.
+
+use std::io;
+use std::time::{Duration, Instant};
+
+use electrode_replica::{Admin, NotSafe};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM, SIGURG};
+use signal_hook::iterator::Signals;
+
+/// How long a planned stop waits for the group. Service managers wait longer before they kill.
+pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long Redis clients have to get their last responses.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+/// Earlier releases ignore this signal. SIGCONT would not do, because service managers send it with every SIGTERM.
+const CANCEL: i32 = SIGURG;
+
+/// Queues the signals for [`handle`].
+pub(super) fn catch() -> io::Result<Signals> {
+    Signals::new([SIGTERM, SIGINT, SIGHUP, CANCEL])
+}
+
+/// Handles signals until they are closed or the node must stop at once. A planned stop waits for the group if `must_wait`, and then
+/// calls `drain` until that returns true.
+pub(super) fn handle(
+    mut signals: Signals,
+    admin: &Admin,
+    must_wait: impl Fn() -> bool,
+    drain: impl Fn() -> bool,
+) {
+    let mut is_stopping = false;
+    while let Some(signal) = signals.forever().next() {
+        match signal {
+            CANCEL => {}
+            SIGHUP => admin.request_reload(),
+            SIGTERM if !is_stopping => {
+                match must_wait().then(|| wait_for_group(&mut signals, admin)).flatten() {
+                    Some(CANCEL) => tracing::info!("not stopping: the request was cancelled"),
+                    Some(_) => return,
+                    None => {
+                        let since = Instant::now();
+                        while !drain() && since.elapsed() < DRAIN_TIMEOUT {
+                            if interruption(&mut signals, admin).is_some_and(|signal| signal != CANCEL) {
+                                return;
+                            }
+                            std::thread::sleep(Duration::from_millis(1));
+                        }
+                        admin.request_stop();
+                        is_stopping = true;
+                    }
+                }
+            }
+            _ => return,
+        }
+    }
+}
+
+/// Returns a pending signal that concerns a planned stop. A node that has ended counts as SIGINT.
+fn interruption(signals: &mut Signals, admin: &Admin) -> Option<i32> {
+    match signals.pending().next() {
+        _ if signals.is_closed() => Some(SIGINT),
+        Some(SIGHUP) => {
+            admin.request_reload();
+            None
+        }
+        signal => signal,
+    }
+}
+
+/// Waits until the group can spare this replica or the time is up. Returns the signal that interrupted the wait, if any.
+fn wait_for_group(signals: &mut Signals, admin: &Admin) -> Option<i32> {
+    let (since, mut signal, mut logged) = (Instant::now(), None, None);
+    let result = admin.prepare_stop(|reason| {
+        if *reason != NotSafe::Unconfirmed && logged.replace(*reason) != Some(*reason) {
+            tracing::warn!(
+                "delaying shutdown because {reason}; stopping in {} s at the latest, or at the next signal",
+                STOP_TIMEOUT.as_secs()
+            );
+        }
+        signal = interruption(signals, admin);
+        signal.is_none() && since.elapsed() < STOP_TIMEOUT
+    });
+    if let (Err(reason), None) = (result, signal) {
+        tracing::warn!("stopping although {reason}: data held only by this replica is lost");
+    }
+    signal
+}

@@ -1,0 +1,160 @@
+//! The submission queue, through which the threads of a process reach the thread of a node or client.
+
+use std::collections::VecDeque;
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread::JoinHandle;
+
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+
+use super::bell::{Bell, Listener};
+use super::handout::Handed;
+use super::packets::Packets;
+use super::{Reason, Ticket, WriteError};
+use crate::machine::Verb;
+
+/// Requests that the consumer takes between two polls of the network.
+const BURST: usize = 64;
+const THREAD_ENDED: &str = "its thread has exited";
+
+/// Locks a mutex whose data stays valid if a holder panics.
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// A request for which the consumer runs the session.
+#[derive(Debug)]
+pub(crate) struct Request {
+    pub verb: Verb,
+    pub bytes: Vec<u8>,
+    pub ticket: Option<Ticket>,
+    pub answer: oneshot::Sender<Handed>,
+    /// Held until the request completes, even if its caller has gone.
+    _permit: OwnedSemaphorePermit,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Pending {
+    requests: VecDeque<Request>,
+    /// Packets of clients that run their own sessions, by slot.
+    pub packets: Packets,
+    notified: bool,
+    /// Why the consumer has stopped.
+    closed: Option<String>,
+}
+
+/// The producers' side.
+#[derive(Debug)]
+pub(crate) struct Queue {
+    pending: Mutex<Pending>,
+    permits: Arc<Semaphore>,
+    pub bell: Bell,
+}
+
+impl Queue {
+    pub fn pending(&self) -> MutexGuard<'_, Pending> {
+        lock(&self.pending)
+    }
+
+    /// Makes the consumer run its loop once more, to see a flag or command that was set before this call.
+    pub fn notify(&self) {
+        self.pending().notified = true;
+        self.bell.ring();
+    }
+
+    pub fn stop_reason(&self) -> Reason {
+        Reason::Stopped(self.pending().closed.as_deref().unwrap_or(THREAD_ENDED).to_owned())
+    }
+
+    /// Submits a request and waits for its response.
+    pub async fn submit(
+        self: Arc<Self>,
+        verb: Verb,
+        bytes: Vec<u8>,
+        ticket: Option<Ticket>,
+    ) -> Result<Vec<u8>, WriteError> {
+        let permit = Arc::clone(&self.permits).acquire_owned().await.expect("it is never closed");
+        let (answer, completion) = oneshot::channel();
+        match &mut *self.pending() {
+            Pending { closed: Some(reason), .. } => return Err(not_started(reason)),
+            open => open.requests.push_back(Request { verb, bytes, ticket, answer, _permit: permit }),
+        }
+        self.bell.ring();
+        let (answer, others) = completion.await.map_err(|_| WriteError::Unknown(self.stop_reason()))?;
+        if let Some(others) = others {
+            others.go_on();
+        }
+        answer
+    }
+
+    /// Submits a linearizable read.
+    pub async fn read(self: Arc<Self>, query: Vec<u8>) -> Result<Vec<u8>, Reason> {
+        self.submit(Verb::Read, query, None).await.map_err(WriteError::into_reason)
+    }
+}
+
+fn not_started(reason: &str) -> WriteError {
+    WriteError::NotApplied(Reason::Stopped(reason.to_owned()))
+}
+
+/// The side of the thread that serves the queue.
+#[derive(Debug)]
+pub(crate) struct Consumer {
+    pub queue: Arc<Queue>,
+    listener: Listener,
+    requests: Vec<Request>,
+    packets: Packets,
+}
+
+impl Consumer {
+    /// Creates a queue that admits `requests_max` requests at a time. Further callers wait.
+    pub fn new(requests_max: usize) -> io::Result<Self> {
+        let permits = Arc::new(Semaphore::new(requests_max.clamp(1, Semaphore::MAX_PERMITS)));
+        let queue = Arc::new(Queue { pending: Mutex::default(), permits, bell: Bell::new()? });
+        Ok(Self { queue, listener: Listener::default(), requests: Vec::new(), packets: Packets::default() })
+    }
+
+    /// Takes a burst of requests and all packets.
+    pub fn take(&mut self) -> (impl ExactSizeIterator<Item = Request>, &Packets) {
+        self.packets.clear();
+        let mut pending = self.queue.pending();
+        let count = pending.requests.len().min(BURST);
+        self.requests.extend(pending.requests.drain(..count));
+        std::mem::swap(&mut pending.packets, &mut self.packets);
+        (self.requests.drain(..), &self.packets)
+    }
+
+    /// Arms the bell until [`Self::unpark`]. Returns whether the thread may sleep.
+    pub fn park(&mut self) -> bool {
+        self.listener.arm(&self.queue.bell);
+        let mut pending = self.queue.pending();
+        !std::mem::take(&mut pending.notified) && pending.requests.is_empty() && pending.packets.is_empty()
+    }
+
+    pub fn unpark(&mut self) {
+        self.listener.disarm(&self.queue.bell);
+    }
+
+    /// Fails the queued requests and all later ones.
+    pub fn close(&self, reason: &str) {
+        self.queue.pending().closed.get_or_insert_with(|| reason.to_owned());
+        let queued = std::mem::take(&mut self.queue.pending().requests);
+        for request in queued {
+            let _ = request.answer.send((Err(not_started(reason)), None));
+        }
+    }
+}
+
+impl Drop for Consumer {
+    fn drop(&mut self) {
+        self.close(THREAD_ENDED);
+    }
+}
+
+/// Joins a consumer's thread, unless this is that thread: waking a caller can drop the last handle there.
+pub(crate) fn join(thread: Option<JoinHandle<()>>) {
+    if let Some(thread) = thread.filter(|thread| thread.thread().id() != std::thread::current().id()) {
+        // The callers have been told why it ended.
+        let _ = thread.join();
+    }
+}

@@ -1,0 +1,44 @@
+//! The blocking UDP socket of a client.
+
+use std::io;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::time::{Duration, Instant};
+
+use super::session::Group;
+
+/// Opens a socket that reaches the members of `group`, in the network namespace of the calling thread.
+pub fn open_socket(group: &Group) -> io::Result<UdpSocket> {
+    let any: SocketAddr = match group.members().first() {
+        Some(address) if address.is_ipv6() => (Ipv6Addr::UNSPECIFIED, 0).into(),
+        _ => (Ipv4Addr::UNSPECIFIED, 0).into(),
+    };
+    // Binding fails while an IPv6 address is tentative.
+    let own = group.from().and_then(|own| UdpSocket::bind((own, 0)).ok());
+    own.map_or_else(|| UdpSocket::bind(any), Ok)
+}
+
+/// Receives a datagram and returns its length, or `None` if none arrives by `deadline`.
+pub fn receive(socket: &UdpSocket, buffer: &mut [u8], deadline: Instant) -> io::Result<Option<usize>> {
+    let timeout = deadline.saturating_duration_since(Instant::now());
+    socket.set_read_timeout(Some(timeout.max(Duration::from_millis(1))))?;
+    ignore_transient(socket.recv(buffer))
+}
+
+/// Turns a [transient error](is_passing) into `None`.
+pub fn ignore_transient<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    result.map(Some).or_else(|error| if is_passing(&error) { Ok(None) } else { Err(error) })
+}
+
+/// Whether an error is transient: it concerns one packet, not the socket. Examples are an ICMP error, a full buffer and a firewall rule.
+pub fn is_passing(error: &io::Error) -> bool {
+    use io::ErrorKind as Kind;
+    matches!(
+        error.kind(),
+        Kind::WouldBlock
+            | Kind::TimedOut
+            | Kind::Interrupted
+            | Kind::ConnectionRefused
+            | Kind::HostUnreachable
+            | Kind::NetworkUnreachable
+    ) || matches!(error.raw_os_error(), Some(libc::ENOBUFS | libc::EINVAL | libc::EACCES | libc::EPERM))
+}

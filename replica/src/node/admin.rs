@@ -1,0 +1,111 @@
+//! Operations on a running node.
+
+use std::sync::mpsc::Sender;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+
+use super::driver::handover::TransferError;
+use super::probes::Probes;
+use super::process::Leaving;
+use super::safe_to_stop::{NotSafe, StopCheck};
+use super::settings::ReloadError;
+use super::thread::Command;
+use crate::client::Call;
+use crate::client::queue::{Queue, lock};
+
+/// The pause between two rounds of [`Admin::prepare_stop`].
+const CHECK_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Reloads a node, transfers its leadership and stops it. The handle is cheap to clone and does not keep the node alive.
+#[derive(Clone, Debug)]
+pub struct Admin {
+    pub(super) commands: Sender<Command>,
+    pub(super) queue: Arc<Queue>,
+    pub(super) probes: Probes,
+    /// What the node's status tells the other members.
+    pub(super) leaving: Arc<Mutex<Leaving>>,
+}
+
+impl Admin {
+    /// Reloads the [configuration file](crate::Builder::config_file) and the key file, and lists the settings that changed.
+    ///
+    /// # Errors
+    /// Each file is applied completely or not at all. The node keeps running either way.
+    pub fn reload(&self) -> Call<Vec<String>, Arc<ReloadError>> {
+        self.call(Command::Reload, |_| Arc::new(ReloadError::Stopped))
+    }
+
+    /// Starts a [reload](Self::reload) without waiting for it, as on SIGHUP. A [`Notice`](crate::Notice) reports the result.
+    pub fn request_reload(&self) {
+        self.send(Command::Reload(oneshot::channel().0));
+    }
+
+    /// Transfers leadership from this node to the voter `to`, or to any up-to-date voter, and returns the new leader.
+    ///
+    /// The leader holds back new requests until the successor has caught up, for at most half of `leader_timeout_ms`.
+    /// Dropping the call does not cancel a transfer that has begun.
+    pub fn transfer_leadership(&self, to: Option<u8>) -> Call<u8, TransferError> {
+        self.call(move |reply| Command::Transfer(to, reply), |_| TransferError::Interrupted)
+    }
+
+    /// Announces a planned stop, and blocks until the group can spare this node. Stop the node afterwards.
+    ///
+    /// Unlike [`Probes::safe_to_stop`], this is safe on several members at once: they count each other as gone, and the lowest ID
+    /// goes first.
+    ///
+    /// # Errors
+    /// After each failed check, `keep_waiting` gets the reason. If it returns false, the announcement is withdrawn.
+    pub fn prepare_stop(&self, mut keep_waiting: impl FnMut(&NotSafe) -> bool) -> Result<(), NotSafe> {
+        let (id, mut check, mut announced) = (self.probes.id, StopCheck::default(), Leaving::Now);
+        loop {
+            // Each member announces before it checks, so of two that stop together at least one sees the other.
+            *lock(&self.leaving) = announced;
+            let reason = match check.round(&self.probes.client, Some(id)) {
+                Ok((_, None)) if announced == Leaving::Now => return Ok(()),
+                Ok((statuses, reason)) => {
+                    let yields =
+                        statuses[..id].iter().flatten().any(|lower| lower.node.leaving == Leaving::Now);
+                    announced = if yields { Leaving::No } else { Leaving::Now };
+                    reason.unwrap_or(NotSafe::Unconfirmed)
+                }
+                Err(error) => NotSafe::Io(error.kind()),
+            };
+            if !keep_waiting(&reason) {
+                *lock(&self.leaving) = Leaving::No;
+                return Err(reason);
+            }
+            std::thread::sleep(CHECK_INTERVAL);
+        }
+    }
+
+    /// Starts a [graceful stop](crate::RawNode::stop) without waiting for it.
+    pub fn request_stop(&self) {
+        *lock(&self.leaving) = Leaving::Now;
+        self.send(Command::Stop);
+    }
+
+    /// Like [`Self::request_stop`], but skips the leadership transfer, or cuts it short.
+    pub fn abort(&self) {
+        self.send(Command::Abort);
+    }
+
+    pub(super) fn send(&self, command: Command) {
+        // If the node has stopped, this drops the command and so closes its reply channel.
+        let _ = self.commands.send(command);
+        self.queue.notify();
+    }
+
+    pub(super) fn call<T: Send + 'static, E: Send + 'static>(
+        &self,
+        command: impl FnOnce(oneshot::Sender<Result<T, E>>) -> Command + Send + 'static,
+        stopped: fn(&Queue) -> E,
+    ) -> Call<T, E> {
+        let (admin, (reply, response)) = (self.clone(), oneshot::channel());
+        Call::new(async move {
+            admin.send(command(reply));
+            response.await.map_err(|_| stopped(&admin.queue))?
+        })
+    }
+}

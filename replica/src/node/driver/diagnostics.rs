@@ -1,0 +1,186 @@
+//! Watches the network and the disk, and reports each change once.
+
+use electrode::Endpoint;
+use electrode::types::{OpNumber, ReplicaSet};
+
+use super::events::Events;
+use crate::core::{About, Replica, Warning};
+use crate::machine::StateMachine;
+
+/// What was last reported.
+#[derive(Debug, Default)]
+pub(super) struct Diagnostics {
+    /// Why the fast path is not in use.
+    bypassed: Option<String>,
+    /// Frames of other VLANs may count as the group's own.
+    mistakes_vlans: bool,
+    /// Members to whom the host sends nothing.
+    refused: ReplicaSet,
+    /// Whether this leader sends jumbo frames.
+    is_jumbo: bool,
+    disk: Disk,
+}
+
+/// A healthy disk makes progress within this time.
+const SLOW_NS: u64 = 1_000_000_000;
+
+/// Detects a stalled disk.
+#[derive(Debug, Default)]
+struct Disk {
+    durable: OpNumber,
+    /// When it got something done last, or had nothing to do.
+    since: u64,
+    is_slow: bool,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+enum DiskEvent {
+    Stalled,
+    Resumed { after_ns: u64 },
+}
+
+impl Disk {
+    fn poll(&mut self, now: u64, durable: OpNumber, is_storing: bool) -> Option<DiskEvent> {
+        if durable != self.durable || !is_storing {
+            let after_ns = now - self.since;
+            (self.durable, self.since) = (durable, now);
+            return std::mem::take(&mut self.is_slow).then_some(DiskEvent::Resumed { after_ns });
+        }
+        let hangs = now >= self.since + SLOW_NS && !self.is_slow;
+        self.is_slow |= hangs;
+        hangs.then_some(DiskEvent::Stalled)
+    }
+}
+
+impl Diagnostics {
+    /// Reports a disk that stalls or resumes.
+    pub fn check_disk(&mut self, now: u64, durable: OpNumber, is_storing: bool, events: &mut Events) {
+        match self.disk.poll(now, durable, is_storing) {
+            Some(DiskEvent::Stalled) => events.warn(
+                About::default(),
+                "the disk has stalled for a second; this replica acknowledges nothing until it resumes",
+            ),
+            Some(DiskEvent::Resumed { after_ns }) => {
+                events
+                    .say(About::default(), &format!("the disk resumed after {:.1} s", after_ns as f64 / 1e9));
+            }
+            None => {}
+        }
+    }
+
+    fn check_frames(&mut self, replica: &Replica<impl StateMachine>, events: &mut Events) {
+        let config = replica.config();
+        if config.jumbo_bytes_max <= config.payload_bytes_max || !replica.is_leading() {
+            return;
+        }
+        let bytes = replica.batch_bytes_max();
+        let is_jumbo = bytes > config.batch_bytes_max();
+        if std::mem::replace(&mut self.is_jumbo, is_jumbo) != is_jumbo {
+            let text = match is_jumbo {
+                true => format!("Prepares use jumbo frames, with up to {bytes} bytes of requests"),
+                false => {
+                    "Prepares use standard frames until every member sets `mtu` and the network supports \
+                     jumbo frames"
+                        .to_owned()
+                }
+            };
+            events.say(About::default(), &text);
+        }
+    }
+
+    pub fn check_network(
+        &mut self,
+        endpoint: &Endpoint,
+        replica: &Replica<impl StateMachine>,
+        events: &mut Events,
+    ) {
+        self.check_frames(replica, events);
+        self.check_send_errors(endpoint, events);
+        self.check_vlans(endpoint, events);
+        let reason = endpoint.bypassed();
+        if reason == self.bypassed.as_deref() {
+            return;
+        }
+        // Also if another reason is found: it may have another remedy.
+        self.bypassed = reason.map(str::to_owned);
+        match reason {
+            Some(reason) => events.warn(
+                About::default(),
+                &format!("the kernel fast path is not in use, so this replica is slower: {reason}"),
+            ),
+            None => events.say(About::default(), "the kernel fast path is in use again"),
+        }
+    }
+
+    /// An explicitly chosen XDP hook stays in use, even on an interface with VLANs.
+    fn check_vlans(&mut self, endpoint: &Endpoint, events: &mut Events) {
+        let mistakes = endpoint.mistakes_vlans();
+        if mistakes && !self.mistakes_vlans {
+            events.warn(
+                About::default(),
+                "this replica's interface carries VLANs, whose tags XDP may not see: packets from another \
+                 VLAN could be accepted as coming from members. Start the replica with `--hook auto` or \
+                 `--hook tc`",
+            );
+        }
+        self.mistakes_vlans = mistakes;
+    }
+
+    fn check_send_errors(&mut self, endpoint: &Endpoint, events: &mut Events) {
+        let mut refused = ReplicaSet::EMPTY;
+        for (member, error) in endpoint.refused() {
+            refused = refused.with(member);
+            if !self.refused.contains(member) {
+                let address = endpoint.members()[member.index()];
+                let warning = format!(
+                    "this host cannot send to replica {member} at {address}: {error}. Check the \
+                     firewall's output rules (`nft list ruleset`) and the route (`ip route get {}`)",
+                    address.ip()
+                );
+                events.warn_anew(About::member(member).at(address), &warning, 0);
+            }
+        }
+        for member in self.refused.difference(refused).iter() {
+            events.say(About::member(member), &format!("this host can send to replica {member} again"));
+        }
+        self.refused = refused;
+    }
+}
+
+/// Reports a warning of the core, with the addresses that only the endpoint knows.
+pub(super) fn report(warning: Warning, endpoint: &Endpoint, events: &mut Events) {
+    match warning {
+        Warning::Missing { members } => {
+            let addresses = members.iter().map(|member| endpoint.members()[member.index()].to_string());
+            let text = format!("{warning} They are expected at {}", addresses.collect::<Vec<_>>().join(", "));
+            events.warn_anew(About::default(), &text, 0);
+        }
+        // Never suppressed as a repetition: the member was reachable since the last report.
+        Warning::Silent { member } => {
+            let (theirs, own) = (endpoint.members()[member.index()], endpoint.local_addr());
+            let text = format!("{warning}. Local address {own}, remote address {theirs}");
+            events.warn_anew(About::member(member).at(theirs), &text, 0);
+        }
+        _ => events.warn(warning.about(), &warning.to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_disk_that_hangs_is_named_once() {
+        const MS: u64 = 1_000_000;
+        let mut disk = Disk::default();
+        let mut poll = |ms: u64, durable, is_storing| disk.poll(ms * MS, OpNumber(durable), is_storing);
+        assert_eq!(poll(5000, 0, false), None, "there was nothing to do");
+        // Under load something is always on its way.
+        assert!((5000..8000).all(|ms| poll(ms, ms, true).is_none()));
+        assert_eq!(poll(8998, 7999, true), None);
+        assert_eq!(poll(9000, 7999, true), Some(DiskEvent::Stalled));
+        assert_eq!(poll(9500, 7999, true), None);
+        assert_eq!(poll(9999, 8000, true), Some(DiskEvent::Resumed { after_ns: 2000 * MS }));
+        assert_eq!(poll(10_000, 8000, false), None);
+    }
+}

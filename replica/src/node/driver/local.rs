@@ -1,0 +1,113 @@
+//! The driver's end of the [local transport](crate::node::local).
+//!
+//! The replica sees each local client as an address with port 0, from which no datagram comes. Address 0 belongs to the node's own
+//! sessions, which run here because callers of [`Node`](crate::Node) have no timers or sockets.
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::time::Instant;
+
+use electrode::types::View;
+
+use crate::client::calls::Calls;
+use crate::client::packets::Packets;
+use crate::client::queue::Consumer;
+use crate::core::Replica;
+use crate::machine::StateMachine;
+use crate::node::local::LocalTransport;
+use crate::node::status::StatusPublisher;
+use crate::wire::message::Packet;
+
+/// The address of the node's own sessions.
+pub(crate) const NODE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
+
+pub(crate) fn address_of(slot: usize) -> SocketAddr {
+    (Ipv4Addr::from_bits(u32::try_from(slot + 1).expect("slots take memory")), 0).into()
+}
+
+/// Passes a packet of a local session to the replica.
+pub(super) fn deliver<M: StateMachine>(replica: &mut Replica<M>, now: u64, from: SocketAddr, payload: &[u8]) {
+    match Packet::parse(payload) {
+        Ok(Packet::Request(request)) => replica.on_request(now, from, request),
+        Ok(Packet::Part(part)) => replica.on_part(now, from, part),
+        Ok(Packet::Have(have)) => replica.on_have(now, from, have),
+        _ => debug_assert!(false, "a session sends nothing else"),
+    }
+}
+
+pub(crate) struct Local {
+    pub transport: LocalTransport,
+    pub consumer: Consumer,
+    /// The node's own sessions. A driver without a node has neither these nor a status.
+    pub calls: Option<Calls>,
+    pub status: Option<StatusPublisher>,
+    replies: Packets,
+    /// The view whose leader the calls were directed to.
+    view: Option<View>,
+    /// The time of the current step. It is only read, and only updated, while calls are in flight.
+    now: Instant,
+}
+
+impl Local {
+    pub fn new(requests_max: usize) -> io::Result<Self> {
+        let consumer = Consumer::new(requests_max)?;
+        let (transport, replies) = (LocalTransport::new(consumer.queue.clone()), Packets::default());
+        Ok(Self { transport, consumer, calls: None, status: None, replies, view: None, now: Instant::now() })
+    }
+
+    pub fn begin_step(&mut self) {
+        if self.deadline().is_some() {
+            self.now = Instant::now();
+        }
+    }
+
+    /// When a call next needs a retry or times out.
+    pub fn deadline(&self) -> Option<Instant> {
+        self.calls.as_ref()?.deadline()
+    }
+
+    /// Takes what was submitted and runs the timers of the calls. Returns the numbers of requests and of packets.
+    pub fn poll<M: StateMachine>(&mut self, replica: &mut Replica<M>, now: u64) -> (usize, usize) {
+        let (requests, packets) = self.consumer.take();
+        let counts = (requests.len(), packets.count());
+        packets.iter().for_each(|(slot, payload)| deliver(replica, now, address_of(slot), payload));
+        let Some(calls) = &mut self.calls else { return counts };
+        if requests.len() > 0 && calls.deadline().is_none() {
+            self.now = Instant::now();
+        }
+        requests.for_each(|request| calls.begin(request, self.now));
+        let view = replica.is_led().then(|| replica.view());
+        if std::mem::replace(&mut self.view, view) != view && view.is_some() {
+            calls.turn_to(replica.leader().index(), self.now);
+        }
+        calls.on_time(self.now);
+        counts
+    }
+
+    /// Passes a response to the node's own sessions. Returns whether it was for one of them.
+    pub fn on_packet(&mut self, packet: &Packet<'_>) -> bool {
+        self.calls.as_mut().is_some_and(|calls| calls.on_packet(packet, self.now))
+    }
+
+    /// Takes a response of this replica to a local address.
+    pub fn reply(&mut self, to: SocketAddr, payload: &[u8]) {
+        let IpAddr::V4(address) = to.ip() else { return };
+        if let Some(slot) = address.to_bits().checked_sub(1) {
+            self.replies.push(slot as usize, payload);
+        } else if let Ok(packet) = Packet::parse(payload) {
+            self.on_packet(&packet);
+        }
+    }
+
+    /// Wakes the clients that have responses.
+    pub fn flush(&mut self) {
+        self.calls.iter_mut().for_each(Calls::wake_callers);
+        self.transport.complete(&mut self.replies);
+    }
+
+    /// Fails all current and future calls.
+    pub fn close(mut self, reason: &str) {
+        self.consumer.close(reason);
+        self.calls.iter_mut().for_each(|calls| calls.stop(reason));
+    }
+}

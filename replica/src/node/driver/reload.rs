@@ -1,0 +1,137 @@
+//! Applies a changed key file, cluster.toml or DNS address to a running replica. A rejected file changes nothing.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+
+use super::Driver;
+use crate::config::group::Group;
+use crate::config::key_file::KeyIds;
+use crate::core::About;
+use crate::machine::StateMachine;
+use crate::node::key_source::KeySource;
+use crate::node::opening::pace;
+use crate::node::process::Reloads;
+use crate::node::settings::{ReloadError, ReloadHook, SettingsSource};
+
+/// The status includes the report of a reload for this long, and up to this length.
+const REPORT_NS: u64 = 3_000_000_000;
+const REPORT_CHARS: usize = 400;
+
+type Waiter = oneshot::Sender<Result<Vec<String>, Arc<ReloadError>>>;
+
+#[derive(Default)]
+pub(crate) struct Reloader {
+    keys: Option<KeySource>,
+    settings: Option<Box<SettingsSource>>,
+    pub hook: Option<Box<ReloadHook>>,
+    waiters: Vec<Waiter>,
+    /// The key file's result and report, until cluster.toml has been read too.
+    keys_result: Option<(Result<(), ReloadError>, String)>,
+    last: Reloads,
+    last_ns: u64,
+}
+
+impl Reloader {
+    pub fn request(&mut self, waiter: Waiter) {
+        self.request_keys();
+        self.settings.iter().for_each(|settings| settings.request());
+        self.waiters.push(waiter);
+    }
+
+    pub fn request_keys(&self) {
+        self.keys.iter().for_each(KeySource::request);
+    }
+
+    pub fn key_ids(&self) -> Option<KeyIds> {
+        self.keys.as_ref().map(|keys| keys.held().clone())
+    }
+
+    pub fn status(&self, now: u64) -> Option<Reloads> {
+        self.settings.as_ref()?.path.as_ref()?;
+        let chars = if now < self.last_ns + REPORT_NS { REPORT_CHARS } else { 0 };
+        Some(Reloads { said: self.last.said.chars().take(chars).collect(), ..self.last })
+    }
+
+    fn finish(&mut self, mut result: Result<Vec<String>, ReloadError>, mut reports: Vec<String>, now: u64) {
+        if let Some((keys, report)) = self.keys_result.take() {
+            // Errors come first, because the status truncates the report.
+            reports.insert(usize::from(keys.is_ok()), report);
+            result = keys.and(result);
+        }
+        let count = self.last.count.wrapping_add(1);
+        self.last = Reloads { count, refused: result.is_err(), said: reports.join("; ") };
+        self.last_ns = now;
+        let result = result.map_err(Arc::new);
+        self.waiters.drain(..).for_each(|waiter| _ = waiter.send(result.clone()));
+    }
+}
+
+impl<M: StateMachine> Driver<M> {
+    /// Sets the source from which the keys are reloaded.
+    pub fn renew_from(&mut self, keys: Option<KeySource>) {
+        self.reloader.keys = keys;
+    }
+
+    /// Sets the source from which the settings are reloaded, and starts to track its host names.
+    pub fn follow_settings(&mut self, settings: SettingsSource) {
+        if let Err(error) = settings.begin() {
+            self.warn(&format!("cannot watch the host names in cluster.toml for address changes: {error}"));
+        }
+        self.reloader.settings = Some(Box::new(settings));
+    }
+
+    pub(super) fn poll_reload(&mut self) {
+        // One signal may request both files. Checking in this order keeps them in one reload.
+        let is_requested = self.reloader.settings.as_ref().is_some_and(|settings| settings.is_asked());
+        if let Some((result, report)) =
+            self.reloader.keys.as_mut().and_then(|keys| keys.poll(&mut self.endpoint))
+        {
+            self.report_reload(result.is_ok(), &report);
+            self.reloader.keys_result = Some((result, report));
+        }
+        let Some(mut settings) = self.reloader.settings.take() else { return };
+        let (me, locate) = (self.replica.config().me, &mut |listed| self.locate(listed));
+        if !is_requested {
+            match settings.follow_hosts(me, locate) {
+                Ok(moved) if moved.is_empty() => {}
+                Ok(moved) => self.inbox.events.say(About::default(), &moved.join(", ")),
+                Err(error) => self.warn(&error.to_string()),
+            }
+        } else if let Some(result) = settings.renew(me, locate).transpose() {
+            self.finish_reload(&settings.current, result);
+        }
+        self.reloader.settings = Some(settings);
+    }
+
+    fn finish_reload(&mut self, group: &Group, result: Result<Vec<String>, ReloadError>) {
+        if result.is_ok() {
+            let busy_poll = Duration::from_micros(group.timeouts.busy_poll_us);
+            self.endpoint.set_busy_poll(busy_poll);
+            self.inbox.local.iter().for_each(|local| local.transport.set_busy_poll(busy_poll));
+            self.replica.set_pace(|config| pace(config, group));
+            group.state_bytes_max.into_iter().for_each(|bytes| self.replica.set_state_bytes_max(bytes));
+        }
+        let warning = self.reloader.hook.as_mut().and_then(|hook| hook(group));
+        let mut reports = vec![match &result {
+            Ok(changes) if changes.is_empty() => "reloaded cluster.toml: nothing has changed".into(),
+            Ok(changes) => format!("reloaded cluster.toml: {}", changes.join(", ")),
+            Err(error) => format!("{error}. All settings are unchanged"),
+        }];
+        self.report_reload(result.is_ok(), &reports[0]);
+        if let Some(warning) = warning {
+            self.report_reload(false, &warning);
+            reports.push(format!("warning: {warning}"));
+        }
+        self.reloader.finish(result, reports, self.endpoint.now_ns());
+    }
+
+    /// Repeated warnings are not suppressed, because each follows a request.
+    fn report_reload(&mut self, is_ok: bool, report: &str) {
+        match is_ok {
+            true => self.inbox.events.say(About::default(), report),
+            false => self.inbox.events.warn_anew(About::default(), report, 0),
+        }
+    }
+}

@@ -1,0 +1,186 @@
+//! The run loop.
+//!
+//! Waking the driver's thread, and being woken by it, takes longer than a round over the fast path. So while a leader's thread is
+//! parked, a thread that [rings](crate::node::local::LocalTransport::ring) the local transport runs the driver inline. It holds the
+//! driver only for that turn, so a busy client thread delays neither timers nor packets.
+
+use std::borrow::BorrowMut;
+use std::os::fd::OwnedFd;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+
+use super::handover::{POLL_INTERVAL, Shutdown};
+use super::{Driver, DriverError, io_error};
+use crate::client::queue::lock;
+use crate::machine::StateMachine;
+
+/// Steps in one inline turn. The calling thread has its own clients to serve.
+const INLINE_STEPS_MAX: usize = 16;
+/// After a ring, the driver's thread parks without busy-polling for this long, so that it does not block the next inline turn.
+const INLINE_PRIORITY: Duration = Duration::from_millis(10);
+/// Deadlines that differ by at most this much are the same deadline, read from the clock twice.
+const CLOCK_SLACK: Duration = Duration::from_micros(100);
+/// How long local clients have to get their last responses.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The result of running the driver, or its panic.
+type Outcome = std::thread::Result<Result<(), DriverError>>;
+
+/// A driver, owned or borrowed, as its thread shares it with inline turns.
+struct Shared<D> {
+    /// `None` once the loop has ended.
+    driver: Option<D>,
+    /// When the driver's thread wakes by itself, if it is parked.
+    parked_until: Option<Instant>,
+    /// A failed inline turn ends the loop.
+    inline_failure: Option<Outcome>,
+}
+
+impl<D> Shared<D> {
+    fn new(driver: D) -> Mutex<Self> {
+        Mutex::new(Self { driver: Some(driver), parked_until: None, inline_failure: None })
+    }
+}
+
+/// Runs steps until `control`, which is called before each, returns `None`. Otherwise it returns the longest sleep after that step.
+/// `readiness` is a copy of the endpoint's descriptor, if the driver may run inline.
+fn run_loop<M: StateMachine>(
+    shared: &Mutex<Shared<impl BorrowMut<Driver<M>>>>,
+    readiness: Option<OwnedFd>,
+    control: &mut dyn FnMut(&mut Driver<M>) -> Option<Duration>,
+) -> Result<(), DriverError> {
+    let (mut guard, mut rung_at) = (lock(shared), None);
+    loop {
+        let Shared { driver, parked_until, inline_failure } = &mut *guard;
+        let driver: &mut Driver<M> = driver.as_mut().expect("taken after the loop").borrow_mut();
+        if parked_until.take().is_some() {
+            driver.endpoint.wake_up();
+            driver.unpark();
+        }
+        if let Some(outcome) = inline_failure.take() {
+            return outcome.unwrap_or_else(|panic| resume_unwind(panic));
+        }
+        let Some(sleep_max) = control(driver) else { return Ok(()) };
+        driver.poll_reload();
+        let Some((timeout, patience)) = driver.step()? else { continue };
+        let (timeout, local) = (timeout.min(sleep_max), &mut driver.inbox.local);
+        if local.as_ref().is_some_and(|local| local.transport.was_rung()) {
+            rung_at = Some(Instant::now());
+        }
+        let is_idle = local.as_mut().is_none_or(|local| local.consumer.park());
+        if let Some((readiness, rung_at)) = readiness.as_ref().zip(rung_at) {
+            let busy_poll = if rung_at.elapsed() > INLINE_PRIORITY { timeout } else { Duration::ZERO };
+            *parked_until = Some(Instant::now() + timeout);
+            if is_idle && driver.endpoint.prepare_to_sleep(busy_poll, patience)? {
+                drop(guard);
+                sleep(readiness, timeout)?;
+                guard = lock(shared);
+            }
+        } else {
+            // No thread has asked for the driver yet, so it need not be released.
+            if is_idle {
+                driver.endpoint.wait(timeout, patience)?;
+            }
+            driver.unpark();
+        }
+    }
+}
+
+fn sleep(readiness: &OwnedFd, timeout: Duration) -> Result<(), DriverError> {
+    let timeout = Timespec::try_from(timeout).expect("less than a second");
+    match poll(&mut [PollFd::new(readiness, PollFlags::IN)], Some(&timeout)) {
+        Ok(_) | Err(rustix::io::Errno::INTR) => Ok(()),
+        Err(error) => Err(io_error("poll")(error.into())),
+    }
+}
+
+/// Runs a parked driver on this thread. Returns whether the driver's thread can stay parked.
+fn inline_turn<M: StateMachine>(shared: &mut Shared<Driver<M>>) -> bool {
+    let Shared { driver: Some(driver), parked_until: Some(until), inline_failure: None } = shared else {
+        return false;
+    };
+    match catch_unwind(AssertUnwindSafe(|| driver.inline_steps(*until))) {
+        Ok(Ok(is_done)) => return is_done,
+        failure => shared.inline_failure = Some(failure.map(|result| result.map(drop))),
+    }
+    false
+}
+
+impl<M: StateMachine> Driver<M> {
+    /// Runs the loop with inline turns, and returns the driver however the loop ends.
+    pub(crate) fn run_with(self, mut control: impl FnMut(&mut Self) -> Option<Duration>) -> (Self, Outcome) {
+        let transport = self.inbox.local.as_ref().map(|local| local.transport.clone());
+        let readiness = transport.as_ref().map(|_| self.endpoint.fd().try_clone_to_owned());
+        let shared = Arc::new(Shared::new(self));
+        if let Some(transport) = transport {
+            let shared = Arc::clone(&shared);
+            transport.lend(move || shared.try_lock().is_ok_and(|mut shared| inline_turn(&mut shared)));
+        }
+        let run = || run_loop(&shared, readiness.transpose().map_err(io_error("dup"))?, &mut control);
+        let outcome = catch_unwind(AssertUnwindSafe(run));
+        (lock(&shared).driver.take().expect("taken once"), outcome)
+    }
+
+    fn inline_steps(&mut self, parked_until: Instant) -> Result<bool, DriverError> {
+        for step in 0..INLINE_STEPS_MAX {
+            if !self.has_acted() || !self.replica.is_leading() {
+                break;
+            }
+            self.endpoint.disarm();
+            let sleep = if step == 0 { self.local_step()? } else { self.step()? };
+            let Some((timeout, patience)) = sleep else { continue };
+            let busy_poll = if self.endpoint.rounds_in_flight() > 0 { timeout } else { Duration::ZERO };
+            if self.endpoint.prepare_to_sleep(busy_poll, patience)? {
+                return Ok(parked_until <= Instant::now() + timeout + CLOCK_SLACK);
+            }
+        }
+        Ok(false)
+    }
+
+    fn unpark(&mut self) {
+        self.inbox.local.iter_mut().for_each(|local| local.consumer.unpark());
+    }
+
+    /// Runs until `stop` is set.
+    pub fn run(&mut self, stop: &Arc<AtomicBool>) -> Result<(), DriverError> {
+        self.run_until(stop, Duration::MAX, |_| false)
+    }
+
+    /// Like [`Self::run`], but threads that ring the local transport may run the driver inline.
+    pub fn run_shared(self, stop: &Arc<AtomicBool>) -> Result<Self, DriverError> {
+        let (driver, outcome) = self.run_with(|_| (!stop.load(Ordering::Relaxed)).then_some(Duration::MAX));
+        outcome.unwrap_or_else(|panic| resume_unwind(panic)).map(|()| driver)
+    }
+
+    /// Runs until `is_drained` returns true or `abort` is set, for at most a second.
+    pub fn serve_until(
+        &mut self,
+        is_drained: impl Fn() -> bool,
+        abort: &AtomicBool,
+    ) -> Result<(), DriverError> {
+        let since = Instant::now();
+        self.run_until(abort, POLL_INTERVAL, |_| is_drained() || since.elapsed() >= DRAIN_TIMEOUT)
+    }
+
+    /// Transfers leadership, unless `abort` is set, and closes the log.
+    pub fn depart(&mut self, abort: &AtomicBool) -> Result<(), DriverError> {
+        let mut shutdown = Shutdown::new(self);
+        self.run_until(abort, POLL_INTERVAL, |driver| shutdown.poll(driver))?;
+        self.close()
+    }
+
+    fn run_until(
+        &mut self,
+        stop: &AtomicBool,
+        sleep_max: Duration,
+        mut is_done: impl FnMut(&mut Self) -> bool,
+    ) -> Result<(), DriverError> {
+        run_loop(&Shared::new(self), None, &mut |driver| {
+            (!stop.load(Ordering::Relaxed) && !is_done(driver)).then_some(sleep_max)
+        })
+    }
+}

@@ -1,0 +1,33 @@
+//! Times the stages of a batch that begin and end within one step. The core cannot, because it gets one timestamp per step.
+
+use electrode::Endpoint;
+use electrode::types::OpNumber;
+
+use crate::core::Replica;
+use crate::core::stages::Times;
+use crate::machine::StateMachine;
+
+#[derive(Debug, Default)]
+pub(super) struct StepTimer {
+    pub start_ns: u64,
+    pub sent: Times,
+    pub applied: Times,
+    applied_op: OpNumber,
+}
+
+impl StepTimer {
+    /// Call this when the packets of a step have left.
+    pub fn on_flush(&mut self, endpoint: &Endpoint, replica: &Replica<impl StateMachine>, has_sent: bool) {
+        let has_applied = std::mem::replace(&mut self.applied_op, replica.applied()) < replica.applied();
+        if !replica.is_leading() || !(has_sent || has_applied) {
+            return;
+        }
+        let elapsed = endpoint.now_ns().saturating_sub(self.start_ns);
+        if has_sent {
+            self.sent.note(elapsed);
+        }
+        if has_applied {
+            self.applied.note(elapsed);
+        }
+    }
+}

@@ -1,0 +1,348 @@
+//! The local transport: clients in a replica's process reach it through its submission queue, without a network.
+//!
+//! The calls of a [`Node`](crate::Node) submit whole requests. A server that runs its own sessions, as the Redis front end does, submits
+//! their packets through a [`LocalClient`]. To a session that behaves like a socket: a full queue drops packets, and the session retries.
+
+use std::panic::{RefUnwindSafe, UnwindSafe};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::{Duration, Instant};
+
+use electrode::abi::HEADER_BYTES;
+use electrode::clock::gave_way;
+use tokio::sync::Notify;
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+
+use crate::client::packets::Packets;
+use crate::client::queue::{Queue, lock};
+
+/// The most that may be queued: the largest windows of a thousand clients.
+const BYTES_MAX: usize = 64 << 20;
+/// This many packets fill a round, so the replica is woken without waiting for more.
+const MANY: usize = 64;
+/// With at most this many requests in flight, clients busy-poll for the responses.
+const FEW: usize = 2;
+/// Polls between two yields of the CPU, which cost as much as a poll.
+const POLLS_PER_YIELD: usize = 8;
+/// A client that sent this many packets in a row does not wait to batch with others.
+const ALONE_AFTER: usize = 8;
+
+/// The clients' end of the transport.
+#[derive(Clone, Debug)]
+pub struct LocalTransport(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    queue: Arc<Queue>,
+    replies: Mutex<Packets>,
+    /// Wakes [`LocalTransport::hand_out`].
+    replied: Notify,
+    /// How long a client busy-polls for a response.
+    busy_poll_ns: AtomicU64,
+    slots: Mutex<Slots>,
+    turn: OnceLock<Turn>,
+    was_rung: AtomicBool,
+    /// Datagrams of all clients so far.
+    sent: AtomicUsize,
+}
+
+/// Runs the driver on the calling thread if it is parked. Returns whether the driver's thread can stay parked.
+struct Turn(Box<dyn Fn() -> bool + Send + Sync + UnwindSafe + RefUnwindSafe>);
+
+impl std::fmt::Debug for Turn {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Turn")
+    }
+}
+
+#[derive(Debug, Default)]
+struct Slots {
+    taken: Vec<Option<UnboundedSender<Vec<u8>>>>,
+    free: Vec<usize>,
+}
+
+impl LocalTransport {
+    pub(super) fn new(queue: Arc<Queue>) -> Self {
+        Self(Arc::new(Shared {
+            queue,
+            replies: Mutex::default(),
+            replied: Notify::new(),
+            busy_poll_ns: AtomicU64::new(0),
+            slots: Mutex::default(),
+            turn: OnceLock::new(),
+            was_rung: AtomicBool::new(false),
+            sent: AtomicUsize::new(0),
+        }))
+    }
+
+    pub(super) fn set_busy_poll(&self, time: Duration) {
+        self.0.busy_poll_ns.store(u64::try_from(time.as_nanos()).unwrap_or(u64::MAX), Ordering::Relaxed);
+    }
+
+    /// Moves the replica's responses to the completion queue.
+    pub(super) fn complete(&self, new: &mut Packets) {
+        if new.is_empty() {
+            return;
+        }
+        match &mut *lock(&self.0.replies) {
+            replies if replies.is_empty() => std::mem::swap(replies, new),
+            replies => new.iter().for_each(|(slot, reply)| replies.push(slot, reply)),
+        }
+        new.clear();
+        self.0.replied.notify_one();
+    }
+
+    /// Connects a client.
+    pub fn place(&self) -> LocalClient {
+        let (sender, replies) = unbounded_channel();
+        let mut slots = lock(&self.0.slots);
+        let number = slots.free.pop().unwrap_or(slots.taken.len());
+        if number == slots.taken.len() {
+            slots.taken.push(None);
+        }
+        slots.taken[number] = Some(sender);
+        LocalClient { transport: self.clone(), number, replies, last: 0, in_a_row: 0 }
+    }
+
+    /// Enables inline turns.
+    pub(super) fn lend(&self, turn: impl Fn() -> bool + Send + Sync + UnwindSafe + RefUnwindSafe + 'static) {
+        self.0.turn.get_or_init(|| Turn(Box::new(turn)));
+    }
+
+    /// Whether anybody rang since this was asked last.
+    pub(super) fn was_rung(&self) -> bool {
+        self.0.was_rung.load(Ordering::Relaxed) && self.0.was_rung.swap(false, Ordering::Relaxed)
+    }
+
+    /// Makes the replica process the queued packets: inline if it is a parked leader, otherwise by waking it.
+    ///
+    /// Call this when all clients are waiting, so that they share rounds. With tokio, that is when a current-thread runtime parks.
+    pub fn ring(&self) {
+        let sent = self.0.queue.pending().packets.count();
+        if sent == 0 {
+            return;
+        }
+        self.0.was_rung.store(true, Ordering::Relaxed);
+        if self.0.turn.get().is_some_and(|Turn(take)| take()) {
+            return;
+        }
+        self.0.queue.bell.ring();
+        let time = self.look_time();
+        if sent <= FEW && !time.is_zero() {
+            let since = Instant::now();
+            while lock(&self.0.replies).is_empty() && since.elapsed() < time && !gave_way() {}
+        }
+    }
+
+    /// Dispatches responses to the clients, forever. Spawn it on their runtime, where wake-ups are cheaper than from the replica's thread.
+    /// `give_way` yields to the runtime, like tokio's `yield_now`.
+    pub async fn hand_out<F: Future>(self, give_way: fn() -> F) {
+        let mut replies = Packets::default();
+        loop {
+            self.0.replied.notified().await;
+            std::mem::swap(&mut *lock(&self.0.replies), &mut replies);
+            {
+                let slots = lock(&self.0.slots);
+                for (number, reply) in replies.iter() {
+                    if let Some(Some(place)) = slots.taken.get(number) {
+                        // Whoever is gone needs no reply.
+                        let _ = place.send(reply.to_vec());
+                    }
+                }
+            }
+            // A lone client has taken its response already, which leaves none.
+            let are_few = replies.count() <= FEW;
+            replies.clear();
+            if are_few {
+                self.poll_for_more(give_way).await;
+            }
+        }
+    }
+
+    /// Keeps the runtime awake for the next request under light load.
+    async fn poll_for_more<F: Future>(&self, give_way: fn() -> F) {
+        if !self.0.queue.pending().packets.is_empty() {
+            give_way().await;
+            return self.ring();
+        }
+        let (sent, time) = (self.0.sent.load(Ordering::Relaxed), 2 * self.look_time());
+        let mut since = None;
+        while !time.is_zero() {
+            for _ in 0..POLLS_PER_YIELD {
+                give_way().await;
+                if self.0.sent.load(Ordering::Relaxed) != sent || !lock(&self.0.replies).is_empty() {
+                    return self.ring();
+                }
+            }
+            if since.get_or_insert_with(Instant::now).elapsed() >= time || gave_way() {
+                return;
+            }
+        }
+    }
+
+    fn look_time(&self) -> Duration {
+        Duration::from_nanos(self.0.busy_poll_ns.load(Ordering::Relaxed))
+    }
+}
+
+/// The connection of one client.
+#[derive(Debug)]
+pub struct LocalClient {
+    transport: LocalTransport,
+    number: usize,
+    replies: UnboundedReceiver<Vec<u8>>,
+    /// The sequence number of its last packet, and how many it has sent in a row.
+    last: usize,
+    in_a_row: usize,
+}
+
+impl LocalClient {
+    /// Sends a datagram of a session to the member, which takes it at the next [`LocalTransport::ring`], if not before.
+    pub fn send(&mut self, datagram: &[u8]) {
+        let LocalTransport(shared) = &self.transport;
+        let before = shared.sent.fetch_add(1, Ordering::Relaxed);
+        self.in_a_row = if before == self.last { self.in_a_row + 1 } else { 0 };
+        self.last = before + 1;
+        let mut pending = shared.queue.pending();
+        let requests = &mut pending.packets;
+        if requests.bytes() <= BYTES_MAX {
+            requests.push(self.number, &datagram[HEADER_BYTES..]);
+        }
+        let are_many = requests.count().is_multiple_of(MANY);
+        drop(pending);
+        if are_many {
+            shared.queue.bell.ring();
+        }
+    }
+
+    /// If this is the only active client, rings and returns the response if it is ready.
+    pub fn receive_at_once(&mut self) -> Option<Vec<u8>> {
+        if self.in_a_row < ALONE_AFTER || !self.replies.is_empty() {
+            return None;
+        }
+        self.transport.ring();
+        let mut replies = lock(&self.transport.0.replies);
+        let own = replies.iter().next().filter(|(number, _)| *number == self.number && replies.count() == 1);
+        let reply = own?.1.to_vec();
+        replies.clear();
+        Some(reply)
+    }
+
+    /// How long this client may busy-poll for its next request, if it is the only active one.
+    pub fn look_time(&self) -> Option<Duration> {
+        let is_alone =
+            self.in_a_row >= ALONE_AFTER && self.transport.0.sent.load(Ordering::Relaxed) == self.last;
+        Some(self.transport.look_time()).filter(|time| is_alone && !time.is_zero())
+    }
+
+    /// Receives the payload of the next response, which may be meant for the slot's previous client.
+    pub async fn receive(&mut self) -> Vec<u8> {
+        match self.replies.recv().await {
+            Some(reply) => reply,
+            None => std::future::pending().await,
+        }
+    }
+}
+
+impl Drop for LocalClient {
+    fn drop(&mut self) {
+        let mut slots = lock(&self.transport.0.slots);
+        slots.taken[self.number] = None;
+        slots.free.push(self.number);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::driver::local::{Local, NODE, address_of};
+
+    fn take(local: &mut Local) -> Vec<(std::net::SocketAddr, Vec<u8>)> {
+        local.consumer.take().1.iter().map(|(slot, packet)| (address_of(slot), packet.to_vec())).collect()
+    }
+
+    fn datagram(payload: &[u8]) -> Vec<u8> {
+        [&[0; HEADER_BYTES], payload].concat()
+    }
+
+    #[test]
+    fn everybody_gets_what_is_theirs() {
+        let mut local = Local::new(1).unwrap();
+        let transport = local.transport.clone();
+        let mut slots = [(); 3].map(|()| transport.place());
+        for (number, place) in slots.iter_mut().enumerate() {
+            place.send(&datagram(&[number as u8]));
+        }
+        assert!(!local.consumer.park());
+        local.consumer.unpark();
+        let asked = take(&mut local);
+        assert_eq!(asked.len(), 3);
+        assert!(asked.iter().all(|(from, _)| from.port() == 0 && *from != NODE));
+        for (from, packet) in asked.iter().rev() {
+            local.reply(*from, &[packet[0] + 10]);
+            local.flush();
+        }
+        assert!(local.consumer.park());
+        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        let got = runtime.block_on(async {
+            let porter = tokio::spawn(transport.hand_out(tokio::task::yield_now));
+            let mut got = Vec::new();
+            for place in &mut slots {
+                got.push(place.receive().await);
+            }
+            porter.abort();
+            got
+        });
+        assert_eq!(got, [[10], [11], [12]]);
+    }
+
+    #[test]
+    fn who_is_alone_is_answered_at_once_until_company_comes() {
+        let local = Local::new(1).unwrap();
+        let (transport, local) = (local.transport.clone(), Mutex::new(local));
+        transport.lend(move || {
+            let mut local = lock(&local);
+            let asked = take(&mut local);
+            asked.iter().for_each(|(from, packet)| local.reply(*from, packet));
+            local.flush();
+            true
+        });
+        let [mut one, mut other] = [transport.place(), transport.place()];
+        let ask = |place: &mut LocalClient| {
+            transport.0.queue.pending().packets.clear();
+            place.send(&datagram(b"ping"));
+            place.receive_at_once()
+        };
+        assert!((1..ALONE_AFTER).all(|_| ask(&mut one).is_none()));
+        assert_eq!(ask(&mut one).unwrap(), b"ping");
+        lock(&transport.0.replies).push(other.number, b"late");
+        assert_eq!((ask(&mut one), lock(&transport.0.replies).count()), (None, 2), "both are handed out");
+        lock(&transport.0.replies).clear();
+        assert_eq!([ask(&mut other), ask(&mut one)], [None, None]);
+    }
+
+    /// Late replies to whoever is gone go to nobody, or to who has the place now, whose session does not know them.
+    #[test]
+    fn places_are_used_again() {
+        let mut local = Local::new(1).unwrap();
+        let transport = local.transport.clone();
+        let [first, second] = [transport.place(), transport.place()];
+        let number = first.number;
+        drop(first);
+        local.reply(address_of(number), b"late");
+        local.flush();
+        assert_eq!(transport.place().number, number);
+        assert_ne!(second.number, number);
+        assert_eq!(lock(&transport.0.slots).taken.len(), 2);
+    }
+
+    #[test]
+    fn a_member_that_takes_nothing_is_not_drowned() {
+        let local = Local::new(1).unwrap();
+        let mut place = local.transport.place();
+        let datagram = datagram(&[0; 1 << 20]);
+        (0..100).for_each(|_| place.send(&datagram));
+        let waits = local.transport.0.queue.pending().packets.bytes();
+        assert!((BYTES_MAX..BYTES_MAX + (2 << 20)).contains(&waits), "{waits}");
+    }
+}

@@ -1,0 +1,130 @@
+//! A node's metrics in the OpenMetrics text format. Label values are identifiers and numbers, so nothing needs escaping.
+
+use std::fmt::Display;
+
+use super::vitals::Vitals;
+use crate::core::stages::Times;
+use crate::core::status::{RoleName, Transfer};
+use crate::core::tally::Outcome;
+use crate::machine::Verb;
+
+#[derive(Default)]
+struct Page {
+    text: String,
+    /// The name of the current family's samples.
+    name: String,
+}
+
+impl Page {
+    fn family(&mut self, kind: &str, name: &str, help: &str) -> &mut Self {
+        self.text += &format!("# HELP electrode_{name} {help}\n# TYPE electrode_{name} {kind}\n");
+        self.name = format!("electrode_{name}{}", if kind == "counter" { "_total" } else { "" });
+        self
+    }
+
+    fn sample(&mut self, labels: &str, value: u64) {
+        self.text += &format!("{}{labels} {value}.0\n", self.name);
+    }
+
+    fn samples(&mut self, label: &str, samples: impl IntoIterator<Item = (impl Display, u64)>) {
+        samples.into_iter().for_each(|(key, value)| self.sample(&format!("{{{label}=\"{key}\"}}"), value));
+    }
+
+    fn gauge(&mut self, name: &str, help: &str, value: impl Into<u64>) {
+        self.family("gauge", name, help).sample("", value.into());
+    }
+
+    fn histogram(&mut self, stage: &str, times: &Times) {
+        let (Self { text, name }, seconds) = (self, |ns| ns as f64 / 1e9);
+        *text += &format!("{name}_sum{{stage=\"{stage}\"}} {:?}\n", seconds(times.sum_ns()));
+        *text += &format!("{name}_count{{stage=\"{stage}\"}} {}\n", times.count());
+        let mut total = 0;
+        for (bound, count) in times.buckets() {
+            total += count;
+            let bound = bound.map_or("+Inf".into(), |ns| seconds(ns).to_string());
+            *text += &format!("{name}_bucket{{le=\"{bound}\",stage=\"{stage}\"}} {total}\n");
+        }
+    }
+}
+
+fn outcome_label(outcome: Outcome) -> &'static str {
+    match outcome {
+        Outcome::Done => "done",
+        Outcome::NotLeader => "not_leader",
+        Outcome::TryAgain => "try_again",
+        Outcome::Bad => "bad",
+        Outcome::Full => "full",
+        Outcome::SessionUnknown => "session_unknown",
+        Outcome::Stale => "stale",
+    }
+}
+
+impl Vitals {
+    /// Renders the metrics as OpenMetrics text.
+    pub fn to_openmetrics(&self) -> String {
+        let Self { status, stages, answers, lag_ops, silent } = self;
+        let (mut page, replica, node) = (Page::default(), &status.replica, &status.node);
+        page.gauge("leads", "1 if this replica is the leader", replica.role == RoleName::Leader);
+        page.gauge("ready", "1 if this replica is the leader or is in contact with it", self.is_ready());
+        page.gauge("view", "Current view number, which increases with each leader change", replica.view.0);
+        page.gauge("log_last_op", "Last op in the log", replica.last_op.0);
+        page.gauge("committed_op", "Last op known to be committed", replica.commit.0);
+        page.gauge("applied_op", "Last op applied to the state machine", replica.applied.0);
+        page.gauge("log_bytes", "Payload bytes in the log", replica.log_bytes);
+        page.gauge("state_bytes", "Estimated memory usage of the state", replica.state_bytes);
+        if let Some(max) = replica.state_bytes_max {
+            page.gauge("state_bytes_max", "Memory limit of the state", max);
+        }
+        page.gauge("keys", "Number of keys in the state", replica.keys);
+        page.gauge("client_sessions", "Number of sessions in the client table", replica.client_sessions);
+        page.gauge("diverged", "1 if this replica's state has diverged", replica.diverged.is_some());
+        let help = "1 if acknowledgements and quorum counting are offloaded to the kernel";
+        page.gauge("fast_path", help, node.has_programs() && node.bypassed.is_none());
+        if let Some(Transfer { bytes, of_bytes }) = replica.transfer {
+            page.gauge("transfer_bytes", "Bytes received in the current state transfer", bytes);
+            page.gauge("transfer_of_bytes", "Total bytes of the current state transfer", of_bytes);
+        }
+
+        page.family("counter", "requests", "Client requests by kind and outcome");
+        for (verb, outcome, count) in answers.each() {
+            let kind = if verb == Verb::Read { "read" } else { "write" };
+            page.sample(&format!("{{kind=\"{kind}\",outcome=\"{}\"}}", outcome_label(outcome)), count);
+        }
+        let events = [
+            ("view_change", replica.counters.view_changes),
+            ("step_down", replica.counters.steps_down),
+            ("recovery", replica.counters.recoveries),
+            ("catch_up", replica.counters.catch_ups),
+            ("resend", replica.counters.resends),
+            ("repair", replica.counters.repairs),
+            ("snapshot_refused", replica.counters.snapshots_refused),
+            ("op_applied", replica.counters.ops_applied),
+            ("request_repeated", replica.counters.requests_in_flight),
+            ("answer_repeated", replica.counters.requests_cached),
+            ("read_by_lease", replica.counters.reads_by_lease),
+            ("read_by_tails", replica.counters.reads_by_tails),
+        ];
+        page.family("counter", "events", "Replica events by type").samples("event", events);
+        page.family("histogram", "batch_seconds", "Batch latency at the leader, by stage");
+        page.histogram("queued", &stages.queued);
+        page.histogram("sent", &stages.sent);
+        page.histogram("committed", &stages.committed);
+        page.histogram("applied", &stages.applied);
+
+        page.family("gauge", "member_lag_ops", "Replication lag of a follower in ops, as seen by the leader")
+            .samples("member", lag_ops.iter().enumerate().filter_map(|(id, lag)| Some((id, (*lag)?))));
+        page.family("gauge", "member_silent", "1 if the member does not respond to this replica")
+            .samples("member", silent.iter().copied().map(u64::from).enumerate());
+        let narrow = (0..silent.len()).map(|id| node.narrow.iter().any(|member| member.index() == id));
+        let help = "1 if only large packets to the member are lost (path MTU black hole)";
+        page.family("gauge", "member_narrow", help).samples("member", narrow.map(u64::from).enumerate());
+
+        page.family("counter", "kernel_packets", "Packets handled by the kernel programs, by verdict")
+            .samples("verdict", node.verdicts.clone());
+        page.family("counter", "endpoint", "User-space packet counters")
+            .samples("what", node.endpoint.clone());
+        page.family("counter", "system_calls", "System calls to send, receive and wait")
+            .sample("", node.syscalls);
+        page.text + "# EOF\n"
+    }
+}

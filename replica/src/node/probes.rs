@@ -1,0 +1,81 @@
+//! Health, metrics and the safe-to-stop check of a node.
+
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fmt, io};
+
+use super::safe_to_stop::{NotSafe, StopCheck};
+use super::status::Role;
+use super::status_client::{StatusClient, leader};
+use super::vitals::Monitor;
+use crate::client::session::Group;
+
+/// The result of [`Probes::health`].
+#[derive(Copy, Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Health {
+    /// The node is the leader, or a follower in contact with it.
+    Ready(Role),
+    /// The node runs, but cannot serve requests.
+    NotReady(Role),
+    /// The node hangs or has stopped.
+    Unresponsive,
+}
+
+impl fmt::Display for Health {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Ready(Role::Leader) => f.write_str("leader"),
+            Self::Ready(_) => f.write_str("follower"),
+            Self::NotReady(Role::Follower) => f.write_str("no contact with the leader"),
+            Self::NotReady(role) => write!(f, "not active in a view: {role:?}"),
+            Self::Unresponsive => f.write_str("the replica's event loop does not respond"),
+        }
+    }
+}
+
+/// Monitors a node. The handle is cheap to clone and does not keep the node alive.
+///
+/// Every call blocks. An idle node responds within 100 ms, and a slow disk can delay it further.
+#[derive(Clone, Debug)]
+pub struct Probes {
+    monitor: Monitor,
+    pub(super) client: Arc<StatusClient>,
+    pub(super) id: usize,
+}
+
+impl Probes {
+    /// The HTTP content type of [`Self::metrics`].
+    pub const METRICS_CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+
+    #[doc(hidden)]
+    pub fn new(monitor: Monitor, group: Group, id: usize) -> io::Result<Self> {
+        Ok(Self { monitor, client: Arc::new(StatusClient::open(group)?), id })
+    }
+
+    /// Checks liveness and readiness. Unlike [`Node::status`](crate::Node::status), this detects a node that hangs.
+    pub fn health(&self, timeout: Duration) -> Health {
+        match self.monitor.look(timeout) {
+            Some(vitals) if vitals.is_ready() => Health::Ready(vitals.status.replica.role),
+            Some(vitals) => Health::NotReady(vitals.status.replica.role),
+            None => Health::Unresponsive,
+        }
+    }
+
+    /// Returns the metrics as OpenMetrics (Prometheus) text, or `None` if the node does not respond in time.
+    pub fn metrics(&self, timeout: Duration) -> Option<String> {
+        self.monitor.look(timeout).map(|vitals| vitals.to_openmetrics())
+    }
+
+    /// Waits until the group can spare this node: enough other voters hold all committed ops and acknowledge a new one.
+    ///
+    /// # Errors
+    /// Returns the latest reason after `timeout`. Unreachable voters can delay that by two seconds.
+    pub fn safe_to_stop(&self, timeout: Duration) -> Result<(), NotSafe> {
+        match StopCheck::default().wait(&self.client, Some(self.id), timeout) {
+            Ok((statuses, None)) => leader(&statuses).map(drop).ok_or(NotSafe::NoLeader),
+            Ok((_, Some(reason))) => Err(reason),
+            Err(error) => Err(NotSafe::Io(error.kind())),
+        }
+    }
+}

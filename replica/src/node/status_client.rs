@@ -1,0 +1,117 @@
+//! Collects the status of all members over the network.
+
+use std::io;
+use std::net::UdpSocket;
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+use super::process::NodeStatus;
+use crate::client::queue::lock;
+use crate::client::session::{Group, random_id};
+use crate::client::socket::{ignore_transient, open_socket, receive};
+use crate::core::status::{RoleName, Status};
+use crate::wire::message::Packet;
+
+/// How long each replica has for its answer.
+pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+/// Pause between two status requests to a replica that does not answer.
+const STATUS_RETRY: Duration = Duration::from_millis(20);
+/// How long a status without counters is not enough.
+const COUNTERS_PATIENCE: Duration = Duration::from_millis(200);
+
+/// Sends status requests, one round at a time.
+#[derive(Debug)]
+pub struct StatusClient {
+    socket: Mutex<UdpSocket>,
+    pub(super) group: Group,
+}
+
+impl StatusClient {
+    /// Opens a socket in the network namespace of the calling thread.
+    pub fn open(group: Group) -> io::Result<Self> {
+        Ok(Self::over(open_socket(&group)?, group))
+    }
+
+    /// Uses a socket that nothing else reads during a round.
+    pub fn over(socket: UdpSocket, group: Group) -> Self {
+        Self { socket: Mutex::new(socket), group }
+    }
+
+    /// Returns the status of each member, or `None` for one that does not respond within `timeout`.
+    pub fn statuses(&self, timeout: Duration) -> io::Result<Vec<Option<NodeStatus>>> {
+        self.statuses_with(timeout, random_id(), |_| false, |_, _| ())
+    }
+
+    /// Like [`Self::statuses`], with the caller's nonce. `inspect` sees the JSON of each status that is kept.
+    /// Once the statuses are `sufficient`, the remaining members get only a short grace period.
+    pub(super) fn statuses_with(
+        &self,
+        timeout: Duration,
+        nonce: u64,
+        sufficient: impl Fn(&[Option<NodeStatus>]) -> bool,
+        mut inspect: impl FnMut(&NodeStatus, &[u8]),
+    ) -> io::Result<Vec<Option<NodeStatus>>> {
+        let members = self.group.members().to_vec();
+        // The nonce tells the replies of this round, and who each is from: addresses can be rewritten on the way.
+        let base = nonce & !0xff;
+        let mut found: Vec<Option<NodeStatus>> = vec![None; members.len()];
+        let (socket, mut packet, mut buffer) = (lock(&self.socket), Vec::new(), [0; 2048]);
+        let deadline = Instant::now() + timeout;
+        let (mut send_at, mut times) = (Instant::now(), 0);
+        // A long question that is late may still bring the counters that the answer to a short one leaves out.
+        let patience = send_at + COUNTERS_PATIENCE;
+        loop {
+            let now = Instant::now();
+            let is_missing = |status: &Option<NodeStatus>| {
+                let is_all = |status: &NodeStatus| status.node.has_counters() || status.node.is_short;
+                status.as_ref().is_none_or(|status| !is_all(status) && now < patience)
+            };
+            if now >= deadline || !found.iter().any(is_missing) || now >= patience && sufficient(&found) {
+                break;
+            }
+            if now >= send_at {
+                for (index, address) in members.iter().enumerate().filter(|(i, _)| is_missing(&found[*i])) {
+                    let nonce = base | index as u64;
+                    if times % 2 == 0 {
+                        self.group.encode_status_request(nonce, &mut packet);
+                    } else {
+                        self.group.encode_short_status_request(nonce, &mut packet);
+                    }
+                    ignore_transient(socket.send_to(&packet, address))?;
+                }
+                (send_at, times) = (now + STATUS_RETRY, times + 1);
+            }
+            let Some(length) = receive(&socket, &mut buffer, send_at.min(deadline))? else { continue };
+            if let Some(Packet::StatusReply { nonce, json }) = self.group.parse(&buffer[..length])
+                && nonce & !0xff == base
+                && let Some(slot) = found.get_mut((nonce & 0xff) as usize)
+            {
+                let status: NodeStatus = serde_json::from_slice(json).map_err(|error| {
+                    io::Error::new(io::ErrorKind::InvalidData, format!("status reply: {error}"))
+                })?;
+                // Another one may have moved to that address.
+                let is_meant = u64::from(status.replica.id.0) == nonce & 0xff;
+                if is_meant && (slot.is_none() || status.node.has_counters() || status.node.is_short) {
+                    inspect(&status, json);
+                    *slot = Some(status);
+                }
+            }
+        }
+        Ok(found)
+    }
+}
+
+/// The leader of the latest view, if one responded.
+pub fn leader(statuses: &[Option<NodeStatus>]) -> Option<&Status> {
+    let answers = statuses.iter().flatten().map(|status| &status.replica);
+    answers.filter(|replica| replica.role == RoleName::Leader).max_by_key(|replica| replica.view)
+}
+
+/// The voters according to the latest leader, or else the latest view, or else the first `founders` members.
+/// They may include members that the configuration does not list.
+pub fn voters(statuses: &[Option<NodeStatus>], founders: usize) -> Vec<usize> {
+    let answers = statuses.iter().flatten().map(|status| &status.replica);
+    let latest = answers.max_by_key(|replica| (replica.role == RoleName::Leader, replica.view));
+    let voters = latest.and_then(|replica| replica.voters.as_ref());
+    voters.map_or((0..founders).collect(), |voters| voters.iter().map(|id| id.index()).collect())
+}
