@@ -13,6 +13,7 @@ mod demo;
 mod failover;
 mod get;
 mod groups;
+mod hints;
 mod key;
 mod load;
 mod log;

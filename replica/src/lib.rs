@@ -36,7 +36,7 @@ pub use electrode::Choice;
 pub use machine::{
     ANSWER_BYTES_MAX, At, Changes, Ground, Halt, Image, Maker, RestoreError, StateMachine, Stats, Verb,
 };
-pub use node::driver::Notice;
+pub use node::driver::{Notice, Remedy};
 pub use node::opening::OpenError;
 pub use node::{Admin, Health, NotSafe, Probes, ReloadError, TransferError};
 pub use node::{Builder, Group, Node, RawNode, Role, Status, Stopped, Watch};

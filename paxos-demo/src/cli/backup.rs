@@ -53,7 +53,7 @@ pub enum BackupError {
     #[error(transparent)]
     Config(#[from] ConfigError),
     /// The clients' key.
-    #[error(transparent)]
+    #[error("{0}{hint}", hint = super::hints::key_file(.0))]
     KeyFile(#[from] KeyFileError),
     /// Its network.
     #[error(transparent)]

@@ -39,7 +39,7 @@ pub enum CheckError {
     #[error(transparent)]
     Interfaces(#[from] electrode::Error),
     /// The keys.
-    #[error(transparent)]
+    #[error("{0}{hint}", hint = super::hints::key_file(.0))]
     KeyFile(#[from] KeyFileError),
     /// This host is none of the members'.
     #[error(

@@ -61,7 +61,7 @@ pub enum CommandError {
     #[error(transparent)]
     Config(#[from] ConfigError),
     /// `key`.
-    #[error(transparent)]
+    #[error("{0}{hint}", hint = super::hints::key_file(.0))]
     KeyFile(#[from] KeyFileError),
     /// `simulate`.
     #[error(transparent)]

@@ -129,7 +129,7 @@ pub enum MemberError {
     #[error("no replica responds, so the current voters are unknown")]
     Silent,
     /// It was not changed.
-    #[error("replica {id} {what}: {source}")]
+    #[error("replica {id} {what}: {source}{}", super::hints::membership(source))]
     Unchanged {
         /// Who.
         id: usize,

@@ -23,7 +23,7 @@ pub enum RescueError {
     #[error("{} is not a data directory: it has no file {}", .0.display(), STATE_FILE)]
     NoDirectory(PathBuf),
     /// The directory.
-    #[error(transparent)]
+    #[error("{0}{hint}", hint = super::hints::storage(.0))]
     Storage(#[from] StorageError),
     /// Its snapshot.
     #[error("the snapshot in the data directory cannot be used: {0}")]

@@ -29,7 +29,7 @@ pub enum ServeError {
     #[error(transparent)]
     Config(#[from] ConfigError),
     /// The key file is wrong.
-    #[error(transparent)]
+    #[error("{0}{hint}", hint = super::hints::key_file(.0))]
     KeyFile(#[from] KeyFileError),
     /// The index is not in it.
     #[error("--id {id}: {} lists replicas 0 to {}", config.display(), members - 1)]
@@ -114,7 +114,7 @@ pub enum ServeError {
         source: StorageError,
     },
     /// The data directory is unusable.
-    #[error(transparent)]
+    #[error("{0}{hint}", hint = super::hints::storage(.0))]
     Storage(#[from] StorageError),
     /// The endpoint could not be opened.
     #[error(transparent)]
@@ -123,7 +123,7 @@ pub enum ServeError {
     #[error(transparent)]
     Replica(#[from] StartError),
     /// It ran, and ended.
-    #[error(transparent)]
+    #[error("{0}{hint}", hint = super::hints::driver(.0))]
     Driver(#[from] DriverError),
     /// Something of the process failed.
     #[error("{what}: {source}")]
@@ -234,6 +234,7 @@ fn start_node(args: &ReplicaArgs, config: Group) -> Result<RawNode, OpenError> {
         .one_machine(args.netns.is_some())
         .endpoint(endpoint_choices(args))
         .drop_privileges(true)
+        .hints(super::hints::remedy)
         .config_file(&args.config)
         .on_reload(move |config| {
             log::set_level(config.log_level);

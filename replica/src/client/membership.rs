@@ -38,7 +38,7 @@ pub enum MembershipError {
     #[error("the membership change timed out: {0}. It may still complete; repeat the request to find out")]
     TimedOut(String),
     /// Nobody who could do it answered.
-    #[error("no leader responded: check `client status`. Membership changes need version 0.1.1 or later")]
+    #[error("no leader responded. Membership changes need version 0.1.1 or later")]
     NoLeader,
     /// The socket.
     #[error("socket: {0}")]

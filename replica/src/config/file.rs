@@ -98,16 +98,14 @@ fn validate(text: &str, raw: Raw, look_up: &mut LookUp<'_>) -> Result<ClusterCon
     if let Some(key_file) = raw.key_file.as_ref().filter(|key_file| key_file.get_ref().is_empty()) {
         return refuse(
             key_file.span(),
-            "key_file is empty: set it to a file created by `paxos-demo key new`, or remove the line"
-                .to_owned(),
+            "key_file is empty: set it to the path of a key file, or remove the line".to_owned(),
         );
     }
 
     if let Some(client_key_file) = &raw.client_key_file
         && (client_key_file.get_ref().is_empty() || raw.key_file.is_none())
     {
-        let reason =
-            "client_key_file requires key_file, from which `paxos-demo key client` derives it: set both";
+        let reason = "client_key_file requires key_file, from which it is derived: set both";
         return refuse(client_key_file.span(), reason.to_owned());
     }
 

@@ -88,7 +88,7 @@ pub enum KeyFileError {
         source: io::Error,
     },
     /// A pipe, a directory, or far too long.
-    #[error("the key file {} is {what}: create one with `paxos-demo key new`", path.display())]
+    #[error("the key file {} is {what}", path.display())]
     NotAFile {
         /// The file.
         path: PathBuf,
@@ -181,9 +181,7 @@ fn read(mut file: File) -> io::Result<Zeroizing<Vec<u8>>> {
     let mut bytes = Zeroizing::new(vec![0; length]);
     file.read_exact(&mut bytes)?;
     if file.read(&mut [0])? != 0 {
-        return Err(io::Error::other(
-            "the file grew while it was being read; replace it atomically (`paxos-demo key`)",
-        ));
+        return Err(io::Error::other("the file grew while it was being read; replace it atomically"));
     }
     Ok(bytes)
 }

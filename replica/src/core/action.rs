@@ -201,7 +201,7 @@ pub enum Warning {
     /// The group was founded more than once, and a directory of another founding is in use.
     #[error(
         "replica {member} has a different cluster ID from this replica, so they ignore each other. \
-         Restart the one whose data directory is obsolete with an empty directory and --bootstrap"
+         Bootstrap the one whose data directory is obsolete with an empty directory"
     )]
     OtherFounding {
         /// The member.
@@ -259,10 +259,7 @@ pub enum Warning {
         member: ReplicaId,
     },
     /// Members were added while this one was away.
-    #[error(
-        "the address of voter {0} is not known yet. If this persists, run `paxos-demo member save` on \
-         this host and send this replica SIGHUP"
-    )]
+    #[error("the address of voter {0} is not known yet. If this persists, update and reload cluster.toml")]
     UnknownVoter(ReplicaId),
     /// A question was refused: the state machine panicked at it.
     #[error("the application panicked in a query; the query was rejected and the state is unchanged")]
@@ -339,9 +336,8 @@ pub enum Fatal {
     /// The group was founded again without this replica's directory.
     #[error(
         "the data directory has a different cluster ID from replicas {members:?}, and was left unchanged. \
-         To join them, start with an empty directory and --bootstrap (--replace if this replica ID has \
-         already run in their group). If the directory holds a key-value store's log, `paxos-demo backup \
-         --data-dir` can save it"
+         To join them, bootstrap with an empty directory (or start as a replacement, if this replica ID has \
+         already run in their group)"
     )]
     OtherFounding {
         /// Who is of another one.
@@ -363,9 +359,7 @@ pub enum Fatal {
     #[error(
         "the state is lost: {lost} of {members} replicas lost their in-memory logs at the same time, so \
          the others cannot tell what was committed. Keep the surviving replicas running: with durability \
-         memory they hold the only copy. `paxos-demo backup --from N` saves the state of replica N. For \
-         the key-value store, `paxos-demo adopt` saves it and restores it into a new group with empty \
-         data directories"
+         memory they hold the only copy"
     )]
     StateLost {
         /// Members without memory.

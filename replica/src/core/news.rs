@@ -93,7 +93,7 @@ pub enum News {
     /// Too few reachable voters have an intact log (D10).
     #[error(
         "this replica's log may be incomplete, so the group waits for replicas {members:?}, which may hold the missing writes. Start \
-         them. If they are lost for good, `paxos-demo recover --without-missing` resumes without them"
+         them. If they are lost for good, recover the group without them"
     )]
     AwaitsLogs {
         /// The voters that have not reported.
@@ -102,7 +102,7 @@ pub enum News {
     /// Acknowledged writes may be missing from every log (D13).
     #[error(
         "the logs of replicas {members:?} may be incomplete, and the others do not form a quorum, so the \
-         group waits. `paxos-demo recover` resumes from the best log and reports which writes may be \
+         group waits. Recovering the group resumes from the best log and reports which writes may be \
          missing"
     )]
     AwaitsOperator {

@@ -75,10 +75,10 @@ pub enum Waits {
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Error)]
 pub enum Obstacle {
     /// Nobody has this index.
-    #[error("there is no replica {0}: add it with `member add {0} ADDRESS`")]
+    #[error("there is no replica {0}: add it with its address")]
     Unknown(ReplicaId),
     /// Another member has an older cluster.toml.
-    #[error("replica {to} does not know replica {member}: announce it with `member add {member} ADDRESS`")]
+    #[error("replica {to} does not know replica {member}: add it again with its address")]
     Stranger {
         /// Who is to vote.
         member: ReplicaId,

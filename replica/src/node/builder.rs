@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use electrode::config::EndpointConfig;
 
-use super::driver::Notice;
+use super::driver::{Notice, Remedy};
 use super::handle::{NodeOptions, RawNode};
 use super::key_source::KeySource;
 use super::opening::{OpenError, Opened};
@@ -136,6 +136,12 @@ impl<N> Builder<N> {
     #[must_use]
     pub fn notices(self, hear: impl FnMut(Notice<'_>) + Send + 'static) -> Self {
         Self { node: NodeOptions { notices: Some(Box::new(hear)), ..self.node }, ..self }
+    }
+
+    /// Appends a hint, such as a command of your program, to each warning that recommends a [`Remedy`].
+    #[must_use]
+    pub fn hints(self, hints: fn(Remedy) -> Option<&'static str>) -> Self {
+        Self { node: NodeOptions { hints: Some(hints), ..self.node }, ..self }
     }
 
     /// Names the cluster.toml that the group was loaded from, for [`Admin::reload`](crate::Admin::reload).

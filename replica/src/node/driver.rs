@@ -33,7 +33,8 @@ use electrode::{Endpoint, Patience};
 
 use self::diagnostics::Diagnostics;
 use self::events::Events;
-pub use self::events::{Notice, Operator};
+pub(super) use self::events::Hints;
+pub use self::events::{Notice, Operator, Remedy};
 use self::inbox::Inbox;
 pub use self::inbox::Observer;
 use self::local::Local;
@@ -171,6 +172,10 @@ impl<M: StateMachine> Driver<M> {
     /// Tells the operator that something is wrong.
     pub fn warn(&mut self, warning: &str) {
         self.inbox.events.warn(About::default(), warning);
+    }
+
+    pub(super) fn set_hints(&mut self, hints: Option<Hints>) {
+        self.inbox.events.hints = hints;
     }
 
     pub(super) fn open_local(

@@ -11,7 +11,7 @@ use electrode::Choice;
 
 use super::admin::Admin;
 use super::builder::Builder;
-use super::driver::{Notice, Operator};
+use super::driver::{Hints, Notice, Operator};
 use super::local::LocalTransport;
 use super::names;
 use super::opening::{OpenError, Opened};
@@ -33,6 +33,7 @@ pub(super) struct NodeOptions {
     pub requests_max: Option<usize>,
     pub timeout: Option<Duration>,
     pub notices: Option<Box<Operator>>,
+    pub hints: Option<Hints>,
     pub config_file: Option<PathBuf>,
     pub on_reload: Option<Box<ReloadHook>>,
     pub drop_privileges: bool,
@@ -204,6 +205,7 @@ impl RawNode {
             electrode::privileges::drop_all()?;
         }
         let mut driver = opened.into_driver(machines)?;
+        driver.set_hints(options.hints);
         if let Some(mut notices) = options.notices {
             warnings.iter().for_each(|warning| notices(Notice::Warning(warning)));
             driver.tell(notices);

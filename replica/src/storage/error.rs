@@ -47,8 +47,8 @@ pub enum StorageError {
     },
     /// Nothing says who this replica was (D6).
     #[error(
-        "{} does not exist. If replica {id} has never run, start it once with --bootstrap. Otherwise \
-         restore its data directory; if that is permanently lost, start it once with --replace to fetch \
+        "{} does not exist. If replica {id} has never run, bootstrap it. Otherwise \
+         restore its data directory; if that is permanently lost, start it once as a replacement to fetch \
          the state from the others", path.display()
     )]
     NoState {
@@ -59,7 +59,7 @@ pub enum StorageError {
     },
     /// A log without the state file that belongs to it.
     #[error(
-        "{} holds a log, but its replica.json is missing, and --bootstrap cannot repair that; restore the \
+        "{} holds a log, but its replica.json is missing, and bootstrapping cannot repair that; restore the \
          file, or use an empty directory if the log is not needed", path.display()
     )]
     OrphanLog {
@@ -69,14 +69,14 @@ pub enum StorageError {
     /// A state file without its log.
     #[error(
         "{} was created with durability disk or process but holds no log: files with acknowledged writes \
-         are missing; restore the directory, or start once with an empty one and --replace", path.display()
+         are missing; restore the directory, or start once as a replacement with an empty one", path.display()
     )]
     NoLog {
         /// The directory.
         path: PathBuf,
     },
     /// The directory of another replica.
-    #[error("{} belongs to replica {found}, but this is replica {expected}: check --id and --data-dir", path.display())]
+    #[error("{} belongs to replica {found}, but this is replica {expected}: check the ID and the data directory", path.display())]
     WrongReplica {
         /// The file that says so.
         path: PathBuf,
@@ -89,8 +89,8 @@ pub enum StorageError {
     #[error(
         "{} was written under a different configuration (hash {found:016x}, now {expected:016x}): start \
          with the original configuration file. If only a replica's address changed, keep the old one as \
-         `first_address`. If the group was re-created (`adopt`), keep the new file: move this obsolete \
-         directory aside, and start with an empty one and --bootstrap", path.display()
+         `first_address`. If the group was re-created, keep the new file: move this obsolete \
+         directory aside, and bootstrap with an empty one", path.display()
     )]
     WrongConfig {
         /// The file that says so.
@@ -119,7 +119,7 @@ pub enum StorageError {
     /// Bytes that were on disk are no longer what they were.
     #[error(
         "{} is damaged at byte {offset} ({reason}). This replica may have lost acknowledged writes: move \
-         its directory aside, and start it once with an empty one and --replace", path.display()
+         its directory aside, and start it once as a replacement with an empty one", path.display()
     )]
     Damaged {
         /// The file.
@@ -142,7 +142,7 @@ pub enum StorageError {
     /// The directory of another state machine.
     #[error(
         "{} belongs to a state machine other than `{expected}` ({evidence}). Open it with the program \
-         that wrote it. If its group has lost a majority, `paxos-demo recover` restarts it in place", path.display()
+         that wrote it. If its group has lost a majority, recover the group in place", path.display()
     )]
     WrongMachine {
         /// The directory.

@@ -18,7 +18,7 @@ fn a_first_life_has_to_be_asked_for() {
     let dir = tempfile::tempdir().unwrap();
     let error = refused(memory(dir.path(), false));
     assert!(matches!(error, StorageError::NoState { id: ID, .. }), "{error}");
-    assert!(error.to_string().contains("--bootstrap"), "{error}");
+    assert!(error.to_string().contains("bootstrap it"), "{error}");
     let opened = memory(dir.path(), true).unwrap();
     assert!(opened.first_life);
     assert_eq!((opened.persisted.view, opened.persisted.last_normal_view), (View(0), View(0)));

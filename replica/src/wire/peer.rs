@@ -335,15 +335,15 @@ impl fmt::Display for Refusal {
         match self {
             &Self::FENCED => f.write_str(
                 "the group was recovered without this replica, whose data directory may hold writes that the group gave up. Move the \
-                 directory aside (`paxos-demo backup --data-dir` can still read it) and start with an empty one and --replace",
+                 directory aside and start as a replacement with an empty one",
             ),
             Self::Restarted { known } => write!(
                 f,
                 "the group knows this replica as incarnation {known}, but its data directory has no \
                  record of that, so acknowledged writes may be missing. Start it with its original \
-                 directory. If that is permanently lost, start it once with an empty one and --replace \
+                 directory. If that is permanently lost, start it once as a replacement with an empty one \
                  (if you just did, retry in a minute). If half or more of the directories are lost, also \
-                 run `paxos-demo recover`; with durability memory, `paxos-demo adopt` builds a new store \
+                 recover the group; with durability memory, build a new group \
                  from a survivor instead"
             ),
             Self::ConfigMismatch { theirs, yours } => write!(

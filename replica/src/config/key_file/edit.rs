@@ -30,7 +30,7 @@ pub fn take(path: &Path, step: Step) -> Result<KeyIds, KeyFileError> {
         return match save(path, &file, None) {
             Ok(()) => Ok(file.ids()),
             Err(KeyFileError::Write { source, path }) if source.kind() == ErrorKind::AlreadyExists => {
-                let reason = "already exists and was not changed. `paxos-demo key add` adds a key to it";
+                let reason = "already exists and was not changed";
                 Err(KeyFileError::Step { path, reason: reason.to_owned() })
             }
             Err(error) => Err(error),
@@ -72,9 +72,7 @@ fn change(file: &mut KeyFile, step: Step, fresh: Secret) -> Result<(), String> {
     match step {
         Step::New => {}
         Step::Add if file.keys.len() == 2 => {
-            return Err(format!(
-                "there are two keys already ({ids}): drop one first (`paxos-demo key drop`)"
-            ));
+            return Err(format!("there are two keys already ({ids}): drop one first"));
         }
         Step::Add => {
             // The next number has the other parity, the last one too.

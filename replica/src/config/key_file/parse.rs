@@ -37,10 +37,7 @@ pub(super) fn parse(text: &str) -> Result<KeyFile, Flaw> {
     })?;
     let listed = raw.keys.get_ref();
     if !(1..=2).contains(&listed.len()) {
-        let reason = format!(
-            "{} keys: expected one, or two during a key rotation (`paxos-demo key --help`)",
-            listed.len()
-        );
+        let reason = format!("{} keys: expected one, or two during a key rotation", listed.len());
         return Err(at(raw.keys.span(), reason));
     }
     let mut keys: Vec<(u32, Secret)> = Vec::new();
@@ -76,7 +73,7 @@ pub(super) fn parse(text: &str) -> Result<KeyFile, Flaw> {
 
 fn secret(text: &str) -> Result<Secret, &'static str> {
     if text.len() != 2 * SECRET_BYTES {
-        return Err("must be 32 hex digits; `paxos-demo key new` generates one");
+        return Err("must be 32 hex digits");
     }
     let mut bytes = Zeroizing::new([0; SECRET_BYTES]);
     for (byte, pair) in bytes.iter_mut().zip(text.as_bytes().chunks(2)) {
@@ -85,7 +82,7 @@ fn secret(text: &str) -> Result<Secret, &'static str> {
         *byte = (digit(0)? << 4 | digit(1)?) as u8;
     }
     if *bytes == [0; SECRET_BYTES] {
-        return Err("is all zeros, which is insecure; `paxos-demo key new` generates one");
+        return Err("is all zeros, which is insecure");
     }
     Ok(bytes)
 }

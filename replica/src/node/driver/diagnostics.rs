@@ -3,7 +3,7 @@
 use electrode::Endpoint;
 use electrode::types::{OpNumber, ReplicaSet};
 
-use super::events::Events;
+use super::events::{Events, Remedy};
 use crate::core::{About, Replica, Warning};
 use crate::machine::StateMachine;
 
@@ -116,11 +116,11 @@ impl Diagnostics {
     fn check_vlans(&mut self, endpoint: &Endpoint, events: &mut Events) {
         let mistakes = endpoint.mistakes_vlans();
         if mistakes && !self.mistakes_vlans {
-            events.warn(
+            events.advise(
                 About::default(),
+                Remedy::UseTcHook,
                 "this replica's interface carries VLANs, whose tags XDP may not see: packets from another \
-                 VLAN could be accepted as coming from members. Start the replica with `--hook auto` or \
-                 `--hook tc`",
+                 VLAN could be accepted as coming from members. Use the TC hook instead",
             );
         }
         self.mistakes_vlans = mistakes;
@@ -137,7 +137,7 @@ impl Diagnostics {
                      firewall's output rules (`nft list ruleset`) and the route (`ip route get {}`)",
                     address.ip()
                 );
-                events.warn_anew(About::member(member).at(address), &warning, 0);
+                events.warn_always(About::member(member).at(address), &warning);
             }
         }
         for member in self.refused.difference(refused).iter() {
@@ -153,13 +153,19 @@ pub(super) fn report(warning: Warning, endpoint: &Endpoint, events: &mut Events)
         Warning::Missing { members } => {
             let addresses = members.iter().map(|member| endpoint.members()[member.index()].to_string());
             let text = format!("{warning} They are expected at {}", addresses.collect::<Vec<_>>().join(", "));
-            events.warn_anew(About::default(), &text, 0);
+            events.warn_always(About::default(), &text);
         }
         // Never suppressed as a repetition: the member was reachable since the last report.
         Warning::Silent { member } => {
             let (theirs, own) = (endpoint.members()[member.index()], endpoint.local_addr());
             let text = format!("{warning}. Local address {own}, remote address {theirs}");
-            events.warn_anew(About::member(member).at(theirs), &text, 0);
+            events.warn_always(About::member(member).at(theirs), &text);
+        }
+        Warning::OtherFounding { .. } => {
+            events.advise(warning.about(), Remedy::Bootstrap, &warning.to_string())
+        }
+        Warning::UnknownVoter(_) => {
+            events.advise(warning.about(), Remedy::UpdateConfig, &warning.to_string())
         }
         _ => events.warn(warning.about(), &warning.to_string()),
     }

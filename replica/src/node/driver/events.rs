@@ -4,10 +4,9 @@
 //! What is said again and again is counted instead, and the count goes with the next time.
 
 use std::fmt;
-use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use tracing::field::{DisplayValue, display};
+use tracing::field::display;
 
 use crate::core::{About, News};
 
@@ -37,6 +36,26 @@ impl fmt::Display for Notice<'_> {
     }
 }
 
+/// What a warning asks the operator to do. [`Builder::hints`](crate::Builder::hints) can add how to do it in your program.
+#[derive(Copy, Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Remedy {
+    /// Start a member with an empty directory and [`bootstrap`](crate::Builder::bootstrap).
+    Bootstrap,
+    /// Write the current member addresses to cluster.toml, and reload it.
+    UpdateConfig,
+    /// Call [`Membership::move_to`](crate::Membership::move_to).
+    MoveMember,
+    /// Call [`Membership::recover`](crate::Membership::recover).
+    Recover,
+    /// Recover the group without its missing members.
+    RecoverWithoutMissing,
+    /// Choose the TC hook in [`Builder::endpoint`](crate::Builder::endpoint).
+    UseTcHook,
+}
+
+pub(crate) type Hints = fn(Remedy) -> Option<&'static str>;
+
 #[derive(Debug)]
 struct Said {
     text: String,
@@ -45,77 +64,63 @@ struct Said {
     kept_back: u64,
 }
 
-/// As a subscriber takes them.
-struct Fields {
-    view: Option<u64>,
-    member: Option<u8>,
-    op: Option<u64>,
-    address: Option<DisplayValue<SocketAddr>>,
-}
-
-impl From<About> for Fields {
-    fn from(about: About) -> Self {
-        Self {
-            view: about.view.map(|view| view.0),
-            member: about.member.map(|member| member.0),
-            op: about.op.map(|op| op.0),
-            address: about.address.map(display),
-        }
-    }
-}
-
 /// Who is told, and what was.
 #[derive(Default)]
 pub(super) struct Events {
     pub operator: Option<Box<Operator>>,
     /// Index of this member.
     pub replica: u8,
+    pub hints: Option<Hints>,
     said: Vec<Said>,
 }
 
 impl Events {
-    /// Something is wrong.
-    pub fn warn(&mut self, about: About, warning: &str) {
-        let now = Instant::now();
-        let Some(times) = self.is_due(warning, now) else { return };
-        self.warn_anew(about, warning, times);
-    }
-
-    /// The same of what is news each time, and was not said `times` times since the last one.
-    pub fn warn_anew(&mut self, about: About, warning: &str, times: u64) {
-        let counted;
-        let text = if times > 0 {
-            counted = format!("{warning} (repeated {times} more times)");
-            &counted
-        } else {
-            warning
-        };
-        let Fields { view, member, op, address } = about.into();
-        tracing::warn!(replica = self.replica, view, member, op, address, "{text}");
-        self.tell(Notice::Warning(text));
-    }
-
-    /// All is well. A view that changes is news each time.
-    pub fn news(&mut self, news: News) {
-        if news.is_warning() {
-            return self.warn_anew(news.about(), &news.to_string(), 0);
+    /// Emits a warning, unless it was emitted recently.
+    pub fn warn(&mut self, about: About, text: &str) {
+        match self.is_due(text, Instant::now()) {
+            Some(0) => self.warn_always(about, text),
+            Some(times) => self.warn_always(about, &format!("{text} (repeated {times} more times)")),
+            None => {}
         }
-        let Fields { view, member, op, address } = news.about().into();
-        tracing::info!(replica = self.replica, view, member, op, address, "{news}");
-        self.tell(Notice::News(&news.to_string()));
     }
 
-    /// The same, in words of the caller's.
+    /// Like [`Self::warn`], with the application's hint.
+    pub fn advise(&mut self, about: About, remedy: Remedy, text: &str) {
+        self.warn(about, &self.with_hint(remedy, text));
+    }
+
+    pub fn warn_always(&mut self, about: About, text: &str) {
+        self.emit(about, Notice::Warning(text));
+    }
+
+    /// Emits an informational event.
     pub fn say(&mut self, about: About, text: &str) {
-        let Fields { view, member, op, address } = about.into();
-        tracing::info!(replica = self.replica, view, member, op, address, "{text}");
-        self.tell(Notice::News(text));
+        self.emit(about, Notice::News(text));
     }
 
-    fn tell(&mut self, notice: Notice<'_>) {
-        if let Some(operator) = &mut self.operator {
-            operator(notice);
+    /// Emits an event of the core.
+    pub fn news(&mut self, news: News) {
+        let text = match news {
+            News::AwaitsLogs { .. } => self.with_hint(Remedy::RecoverWithoutMissing, news),
+            News::AwaitsOperator { .. } => self.with_hint(Remedy::Recover, news),
+            _ => news.to_string(),
+        };
+        self.emit(news.about(), if news.is_warning() { Notice::Warning(&text) } else { Notice::News(&text) });
+    }
+
+    fn with_hint(&self, remedy: Remedy, text: impl fmt::Display) -> String {
+        self.hints.and_then(|hints| hints(remedy)).map_or(text.to_string(), |hint| format!("{text} ({hint})"))
+    }
+
+    fn emit(&mut self, about: About, notice: Notice<'_>) {
+        let (view, op) = (about.view.map(|view| view.0), about.op.map(|op| op.0));
+        let (member, address) = (about.member.map(|member| member.0), about.address.map(display));
+        let replica = self.replica;
+        match notice {
+            Notice::News(text) => tracing::info!(replica, view, member, op, address, "{text}"),
+            Notice::Warning(text) => tracing::warn!(replica, view, member, op, address, "{text}"),
         }
+        self.operator.iter_mut().for_each(|operator| operator(notice));
     }
 
     /// Whether it is time to say this, and how often it was not said since the last time.

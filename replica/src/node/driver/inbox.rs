@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use electrode::Event;
 use electrode::types::OpNumber;
 
-use super::events::Events;
+use super::events::{Events, Remedy};
 use super::local::Local;
 use super::path_mtu::PathMtu;
 use super::votes::Wish;
@@ -23,8 +23,7 @@ const STATUS_MAX: usize = 4;
 /// Warnings of one kind are printed once in so many nanoseconds.
 const WARN_EVERY_NS: u64 = 1_000_000_000;
 const MOVED_AWAY: &str = "members were added or moved without this replica's knowledge. It learns their addresses from any \
-     member that it knows; if none of those is running, give it the cluster.toml that `paxos-demo member \
-     save` writes on another host";
+     member that it knows; if none of those is running, give it an up-to-date cluster.toml from another host";
 
 /// Sees what the endpoint hands to the replica and what the replica wants done, for checkers.
 pub trait Observer: Send {
@@ -93,7 +92,7 @@ impl Inbox {
                     (None, Ok(PeerMessage::Places { sum }))
                         if sum > replica.places().sum() && !replica.has_quorum() =>
                     {
-                        self.events.warn(About::default(), MOVED_AWAY);
+                        self.events.advise(About::default(), Remedy::UpdateConfig, MOVED_AWAY);
                     }
                     _ => {}
                 },
@@ -139,8 +138,8 @@ impl Inbox {
                 } else {
                     format!(
                         "ignoring {from}: it has a different configuration (hash {config_hash:#018x}); \
-                         give every member the same cluster.toml. After `adopt`, use the new file, and \
-                         start replicas of the old group with an empty directory and --bootstrap"
+                         give every member the same cluster.toml. If the group was re-created, use the new file, and \
+                         bootstrap replicas of the old group with an empty directory"
                     )
                 };
                 self.events.warn(About::default().at(from), &text);

@@ -109,7 +109,7 @@ impl PathMtu {
                      remove `mtu` from cluster.toml and set the hosts' interfaces to an MTU of 1500",
                     config.jumbo_bytes_max + HEADER_BYTES,
                 );
-                events.warn_anew(about, &text, 0);
+                events.warn_always(about, &text);
             } else if narrow.contains(member) {
                 let text = format!(
                     "path MTU black hole: large packets are lost between this replica and replica \
@@ -120,7 +120,7 @@ impl PathMtu {
                     FIRST_MTU - headers,
                     FIRST_MTU,
                 );
-                events.warn_anew(about, &text, 0);
+                events.warn_always(about, &text);
             } else {
                 events.say(about, &format!("large packets reach replica {member} again"));
             }

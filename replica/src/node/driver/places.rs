@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use electrode::types::ReplicaId;
 
-use super::Driver;
+use super::{Driver, Remedy};
 use crate::core::{About, VoteChange};
 use crate::machine::StateMachine;
 
@@ -30,10 +30,14 @@ impl<M: StateMachine> Driver<M> {
                 About::default(),
                 &format!("member addresses updated from the log: {}", moved.join(", ")),
             ),
-            Err(error) => self.warn(&format!(
-                "cluster.toml conflicts with the known member addresses: {error}. If members are \
-                 unreachable, update the file with `paxos-demo member save`"
-            )),
+            Err(error) => self.inbox.events.advise(
+                About::default(),
+                Remedy::UpdateConfig,
+                &format!(
+                    "cluster.toml conflicts with the known member addresses: {error}. If members are \
+                 unreachable, update the file"
+                ),
+            ),
         }
     }
 
@@ -44,11 +48,15 @@ impl<M: StateMachine> Driver<M> {
         let own = std::mem::replace(&mut members[me], before[me]);
         self.endpoint.move_members(&members)?;
         if own != before[me] {
-            self.warn(&format!(
-                "the last recorded address of this replica is {own}. If it finds no leader, start it \
-                 there, or run `paxos-demo member move {me} {}`",
-                before[me]
-            ));
+            self.inbox.events.advise(
+                About::default(),
+                Remedy::MoveMember,
+                &format!(
+                    "the last recorded address of this replica is {own}. If it finds no leader, start it \
+                 there, or move member {me} to {}",
+                    before[me]
+                ),
+            );
         }
         self.listed = listed;
         for _ in before.len()..members.len() {

@@ -131,7 +131,7 @@ impl<M: StateMachine> Driver<M> {
     fn report_reload(&mut self, is_ok: bool, report: &str) {
         match is_ok {
             true => self.inbox.events.say(About::default(), report),
-            false => self.inbox.events.warn_anew(About::default(), report, 0),
+            false => self.inbox.events.warn_always(About::default(), report),
         }
     }
 }

@@ -10,8 +10,7 @@ use crate::machine::StateMachine;
 use crate::wire::message::{ChangePlace, ChangeVote, Roster, Standing, VoteAnswer};
 use crate::wire::recovery;
 
-const ELSEWHERE: &str = "membership changes must come from the host of a replica (with `paxos-demo cluster`, pass a replica's \
-     `netns` from the ready file as --netns)";
+const ELSEWHERE: &str = "membership changes must come from the host of a replica";
 
 /// What an operator asks for.
 pub(super) enum Wish {

@@ -1,0 +1,70 @@
+//! The commands and flags that resolve the library's errors and warnings. The hint for an error is a suffix of its message.
+
+use electrode_replica::Remedy;
+use electrode_replica::client::membership::MembershipError;
+
+use crate::driver::DriverError;
+use crate::key_file::KeyFileError;
+use crate::replica::Fatal;
+use crate::storage::StorageError;
+
+pub(super) fn remedy(remedy: Remedy) -> Option<&'static str> {
+    Some(match remedy {
+        Remedy::Bootstrap => "use --bootstrap",
+        Remedy::UpdateConfig => "use `paxos-demo member save`, then `paxos-demo reload`",
+        Remedy::MoveMember => "use `paxos-demo member move`",
+        Remedy::Recover => "use `paxos-demo recover`",
+        Remedy::RecoverWithoutMissing => "use `paxos-demo recover --without-missing`",
+        Remedy::UseTcHook => "use `--hook auto` or `--hook tc`",
+        _ => return None,
+    })
+}
+
+pub(super) fn storage(error: &StorageError) -> &'static str {
+    match error {
+        StorageError::NoState { .. } => " (use --bootstrap or --replace, respectively)",
+        StorageError::NoLog { .. } | StorageError::Damaged { .. } => " (use --replace)",
+        StorageError::WrongReplica { .. } => " (--id and --data-dir)",
+        StorageError::WrongConfig { .. } => " (use --bootstrap after `paxos-demo adopt`)",
+        StorageError::WrongMachine { .. } => " (use `paxos-demo recover`)",
+        _ => "",
+    }
+}
+
+pub(super) fn driver(error: &DriverError) -> &'static str {
+    match error {
+        DriverError::Storage(error) => storage(error),
+        DriverError::Fatal(Fatal::OtherFounding { .. }) => {
+            ". Use --bootstrap or --replace, respectively. `paxos-demo backup --data-dir` can save the old directory"
+        }
+        DriverError::Fatal(Fatal::StateLost { .. }) => {
+            ". `paxos-demo backup --from N` saves the state of replica N, and `paxos-demo adopt` also restores it into a new group"
+        }
+        DriverError::Fatal(Fatal::TurnedAway { reason: crate::peer::Refusal::Restarted { .. }, .. }) => {
+            ". Use --replace for a replacement. See also `paxos-demo backup --data-dir`, `paxos-demo recover` and `paxos-demo adopt`"
+        }
+        _ => "",
+    }
+}
+
+pub(super) fn key_file(error: &KeyFileError) -> &'static str {
+    match error {
+        KeyFileError::NotAFile { .. } | KeyFileError::Line { .. } => {
+            " (`paxos-demo key new` creates a key file)"
+        }
+        KeyFileError::Step { .. } => " (see `paxos-demo key --help`)",
+        _ => "",
+    }
+}
+
+/// The leader sends the reason for a refusal as text.
+pub(super) fn membership(error: &MembershipError) -> &'static str {
+    match error {
+        MembershipError::NoLeader => " (check `paxos-demo client status`)",
+        MembershipError::Refused(reason) if reason.ends_with("host of a replica") => {
+            " (with `paxos-demo cluster`, pass a replica's `netns` from the ready file as --netns)"
+        }
+        _ if error.to_string().contains("with its address") => " (use `paxos-demo member add ID ADDRESS`)",
+        _ => "",
+    }
+}
