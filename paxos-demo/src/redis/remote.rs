@@ -10,10 +10,10 @@ use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
 use tokio::time::Sleep;
 
 use crate::store::KvStore;
-use crate::store::client::{is_passing, open_socket};
 use crate::store::session::{Group, RequestError, Session, Step, random_id};
 use electrode_replica::Verb;
 use electrode_replica::client::session::Commands;
+use electrode_replica::client::socket::{is_passing, open_socket};
 use electrode_replica::node::local::{LocalClient, LocalTransport};
 use electrode_replica::node::process::NodeStatus;
 use electrode_replica::wire::message::Packet;

@@ -10,44 +10,46 @@ use crate::core::Replica;
 pub use crate::core::status::RoleName as Role;
 use crate::machine::StateMachine;
 
-/// What a node does.
+/// A node's status.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Status {
-    /// Its index.
+    /// The member's index.
     pub id: u8,
-    /// What it is doing.
+    /// The member's current role.
     pub role: Role,
-    /// Number of the view: a new one for each new leader.
+    /// The view number, which increases with each new leader.
+    #[doc(alias = "term")]
     pub view: u64,
-    /// Who leads, if it knows.
+    /// The leader's index, if known.
     pub leader: Option<u8>,
-    /// Whether the group can go on, as far as this member can tell: as the leader it hears a quorum, as a follower its leader.
+    /// Whether the group appears able to make progress: a leader is in contact with a quorum, or a follower
+    /// with its leader.
     pub quorum: bool,
-    /// Last command that it has applied, by number in the log.
+    /// The op number of the last applied command.
     pub applied: u64,
-    /// Why it ended, if it did.
+    /// The error that stopped the node, if any.
     pub stopped: Option<Arc<Stopped>>,
 }
 
-/// Why a node ended by itself.
+/// The error that stopped a node.
 #[derive(thiserror::Error)]
 #[non_exhaustive]
 pub enum Stopped {
-    /// It could not go on.
+    /// The replica hit a fatal error.
     #[error(transparent)]
     Failed(#[from] DriverError),
     /// The application panicked.
     #[error("the application panicked at op {op}: {message}")]
     Panicked {
-        /// The op that it applied, or would have applied next.
+        /// The op being applied, or the next one to apply.
         op: u64,
-        /// What it said.
+        /// The panic message.
         message: String,
     },
 }
 
-/// Follows what a node does.
+/// A subscription to a node's status changes.
 #[derive(Clone, Debug)]
 pub struct Watch {
     status: watch::Receiver<Status>,
@@ -55,8 +57,12 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// Waits until role, view, leader or quorum differ from what was seen last. The latest state always comes; those between may be
-    /// skipped. `None` once the node is gone.
+    /// Waits until the role, view, leader or quorum contact changes. It always delivers the latest status,
+    /// but may skip intermediate ones. Returns `None` once the node has stopped.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe: dropping the future does not mark a change as seen.
     pub async fn changed(&mut self) -> Option<Status> {
         self.status.changed().await.ok()?;
         let applied = self.applied.load(Ordering::Relaxed);

@@ -4,12 +4,11 @@ use std::io;
 use std::net::UdpSocket;
 use std::time::{Duration, Instant};
 
-pub(crate) use electrode_replica::client::is_passing;
 pub use electrode_replica::client::socket::open_socket;
 use electrode_replica::client::socket::{ignore_transient, receive};
 
-use crate::store::session::{CommandTooLong, Group, RequestError, Session, Step};
-use crate::store::{Command, CommandError, Outcome};
+use crate::session::{CommandTooLong, Group, RequestError, Session, Step};
+use crate::{Command, CommandError, Outcome};
 use electrode_replica::node::process::NodeStatus;
 use electrode_replica::node::status_client::StatusClient;
 
@@ -133,7 +132,8 @@ impl Client {
     }
 
     /// A status client on the same socket, and so in the same network namespace.
-    pub(crate) fn status_client(&mut self) -> io::Result<StatusClient> {
+    #[doc(hidden)]
+    pub fn status_client(&mut self) -> io::Result<StatusClient> {
         Ok(StatusClient::over(self.socket.try_clone()?, self.group.clone()))
     }
 }
