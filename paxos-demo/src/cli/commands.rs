@@ -61,7 +61,7 @@ pub enum CommandError {
     #[error(transparent)]
     Config(#[from] ConfigError),
     /// `key`.
-    #[error(transparent)]
+    #[error("{0}{hint}", hint = super::hints::key_file(.0))]
     KeyFile(#[from] KeyFileError),
     /// `simulate`.
     #[error(transparent)]
@@ -185,8 +185,9 @@ fn client(args: &ClientArgs) -> Result<u8, CommandError> {
         ClientRequestArgs::Status { json, wait } => {
             let mut known = config;
             let locate = || {
-                known = reach::as_it_is(&known);
-                Ok((known.clone(), open(&known)?))
+                let members;
+                (known, members) = reach::with_members(&known);
+                Ok((known.clone(), members, open(&known)?))
             };
             return status::status(locate, *json, *wait, timeout);
         }

@@ -7,6 +7,7 @@ use electrode::fabric::FabricError;
 
 use crate::lab::cluster::network::{View, view};
 use electrode_replica::Membership;
+use electrode_replica::client::membership::Member;
 use electrode_replica::node::config::ClusterConfig;
 
 /// Replicas of the first release never say where the others are.
@@ -61,10 +62,15 @@ pub(crate) fn enter(netns: Option<&Path>, file: &Path, config: &ClusterConfig) -
 /// The group of a file that may be old, with its members where they say that they are. What keeps this from asking them is met, and
 /// said, by whatever asks next.
 pub(super) fn as_it_is(config: &ClusterConfig) -> ClusterConfig {
+    with_members(config).0
+}
+
+/// Like [`as_it_is`], with what the members report.
+pub(super) fn with_members(config: &ClusterConfig) -> (ClusterConfig, Vec<Member>) {
     let members = Membership::connect(config).and_then(|mut group| group.list_within(PATIENCE));
-    let mut config = config.clone();
-    for (id, member) in members.unwrap_or_default().iter().enumerate() {
+    let (mut config, members) = (config.clone(), members.unwrap_or_default());
+    for (id, member) in members.iter().enumerate() {
         config.set_address(id, member.address);
     }
-    config
+    (config, members)
 }

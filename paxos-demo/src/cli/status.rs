@@ -5,12 +5,14 @@ use std::time::{Duration, Instant};
 use clap::ValueEnum;
 
 use super::commands::{CommandError, system};
-use super::moment::{ANSWER_TIMEOUT, Lookout, voters};
 use super::{EXIT_DONE, EXIT_FAILED};
 use crate::store::client::Client;
+use electrode_replica::client::membership::Member;
 use electrode_replica::core::status::{RoleName, Status};
 use electrode_replica::node::config::ClusterConfig;
 use electrode_replica::node::process::NodeStatus;
+use electrode_replica::node::safe_to_stop::StopCheck;
+use electrode_replica::node::status_client::{ANSWER_TIMEOUT, voters};
 
 /// How long a moment is waited for if nobody says.
 const WAIT: Duration = Duration::from_secs(60);
@@ -30,28 +32,39 @@ pub enum Moment {
 /// Prints the group as it is; exit code 1: a replica with a vote is silent. Or as it is once the moment has come; exit code 1: it did not.
 /// `locate` finds out where the members are now, and gives a client for them.
 pub(super) fn status(
-    mut locate: impl FnMut() -> Result<(ClusterConfig, Client), CommandError>,
+    mut locate: impl FnMut() -> Result<(ClusterConfig, Vec<Member>, Client), CommandError>,
     json: bool,
     wait: Option<Moment>,
     timeout: Option<Duration>,
 ) -> Result<u8, CommandError> {
-    let (deadline, mut lookout) = (Instant::now() + timeout.unwrap_or(WAIT), Lookout::default());
-    let (config, statuses, obstacle) = loop {
-        let (config, mut client) = locate()?;
+    let (deadline, mut check) = (Instant::now() + timeout.unwrap_or(WAIT), StopCheck::default());
+    let (config, members, statuses, obstacle) = loop {
+        let (config, members, mut client) = locate()?;
         let left = deadline.saturating_duration_since(Instant::now());
         let look = match wait {
             None => client.statuses(timeout.unwrap_or(ANSWER_TIMEOUT)).map(|statuses| (statuses, None)),
-            Some(Moment::Safe) => lookout.wait(&mut client, None, left.min(LOCATE_AGAIN)),
+            Some(Moment::Safe) => {
+                client.status_client().and_then(|client| check.wait(&client, None, left.min(LOCATE_AGAIN)))
+            }
         };
         let (statuses, obstacle) = look.map_err(system("query the status"))?;
         if obstacle.is_none() || Instant::now() >= deadline {
-            break (config, statuses, obstacle);
+            break (config, members, statuses, obstacle);
         }
     };
     if json {
-        println!("{}", serde_json::to_string(&statuses).expect("numbers and strings serialise"));
+        let versioned = statuses.iter().enumerate().map(|(id, status)| {
+            Some(Versioned {
+                status: status.as_ref()?,
+                protocol_version: members.get(id).and_then(|member| member.protocol_version),
+            })
+        });
+        println!(
+            "{}",
+            serde_json::to_string(&versioned.collect::<Vec<_>>()).expect("numbers and strings serialise")
+        );
     } else {
-        print(&statuses, &config);
+        print(&statuses, &config, &members);
     }
     if let Some(obstacle) = &obstacle {
         eprintln!("error: it is not safe to stop a replica now: {obstacle}");
@@ -66,16 +79,24 @@ pub(super) fn status(
     Ok(if is_well { EXIT_DONE } else { EXIT_FAILED })
 }
 
-fn print(statuses: &[Option<NodeStatus>], config: &ClusterConfig) {
+#[derive(serde::Serialize)]
+struct Versioned<'a> {
+    #[serde(flatten)]
+    status: &'a NodeStatus,
+    protocol_version: Option<u8>,
+}
+
+fn print(statuses: &[Option<NodeStatus>], config: &ClusterConfig, members: &[Member]) {
     for (id, status) in statuses.iter().enumerate() {
         let address = config.place(id);
         let Some(NodeStatus { replica, node }) = status else {
-            println!("replica {id} {address}: does not respond");
+            let is_removed = members.get(id).is_some_and(|member| member.removed);
+            println!("replica {id} {address}: {}", if is_removed { "removed" } else { "does not respond" });
             continue;
         };
         println!(
             "replica {id} {address}: {:?}{} in view {}{}{}, last op {}, committed {}, applied {}, {} keys in {}, digest {}, backend {} \
-             {}{}{}",
+             {}{}{}{}",
             replica.role,
             if replica.observes { " (learner)" } else { "" },
             replica.view,
@@ -97,14 +118,19 @@ fn print(statuses: &[Option<NodeStatus>], config: &ClusterConfig) {
             node.hook,
             node.keys.as_ref().map_or_else(String::new, |keys| format!(", authenticated: {keys}")),
             node.bypassed.as_ref().map_or_else(String::new, |why| format!(", fast path bypassed: {why}")),
+            members
+                .get(id)
+                .and_then(|member| member.protocol_version)
+                .map_or_else(String::new, |version| format!(", protocol version {version}")),
         );
     }
     // Apart from the lines, a replica each, which scripts read.
-    eprintln!("{}", in_words(statuses, &voters(statuses, config.voters())));
+    let removed = members.iter().filter(|member| member.removed).count();
+    eprintln!("{}", in_words(statuses, &voters(statuses, config.voters()), removed));
 }
 
 /// What holds of the group as a whole.
-fn in_words(statuses: &[Option<NodeStatus>], voters: &[usize]) -> String {
+fn in_words(statuses: &[Option<NodeStatus>], voters: &[usize], removed: usize) -> String {
     let answers = || statuses.iter().flatten();
     let has_place = |status: &&NodeStatus| {
         matches!(status.replica.role, RoleName::Leader | RoleName::Follower) && !status.node.cut_off
@@ -140,13 +166,14 @@ fn in_words(statuses: &[Option<NodeStatus>], voters: &[usize]) -> String {
         .collect();
     let fast = match fast.len() {
         0 => "no fast path".to_owned(),
-        all if all == statuses.len() => "fast path on all".to_owned(),
+        all if all + removed >= statuses.len() => "fast path on all".to_owned(),
         _ => format!("fast path only on {}", fast.join(", ")),
     };
-    let observers = match (0..statuses.len()).filter(|id| !voters.contains(id)).count() {
-        0 => String::new(),
-        all => format!(", {} of {all} learners", with(false)),
-    };
+    let observers =
+        match (0..statuses.len()).filter(|id| !voters.contains(id)).count().saturating_sub(removed) {
+            0 => String::new(),
+            all => format!(", {} of {all} learners", with(false)),
+        };
     let unknown: Vec<String> =
         voters.iter().filter(|id| **id >= statuses.len()).map(usize::to_string).collect();
     let unknown = match &unknown[..] {
@@ -199,11 +226,11 @@ mod tests {
             (status.replica.last_op.0, status.replica.commit.0) = (last_op, last_op);
         }
         assert_eq!(
-            in_words(&group, &[0, 1, 2]),
+            in_words(&group, &[0, 1, 2], 0),
             "3 of 3, serving, no fast path; replica 2 lags by 60000 ops"
         );
         group[1] = None;
-        assert!(in_words(&group, &[0, 1, 2]).ends_with("; replica 2 lags by 58910 ops"));
+        assert!(in_words(&group, &[0, 1, 2], 0).ends_with("; replica 2 lags by 58910 ops"));
     }
 
     #[test]
@@ -220,7 +247,7 @@ mod tests {
             ([changes, None, lost], "0 of 3, not serving: there is no leader, "),
             ([follows, changes, follows], "0 of 3, not serving: there is no leader, "),
         ] {
-            let said = in_words(&statuses(group), &[0, 1, 2]);
+            let said = in_words(&statuses(group), &[0, 1, 2], 0);
             assert!(said.starts_with(words), "{said}");
         }
     }

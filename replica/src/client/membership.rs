@@ -14,7 +14,7 @@ pub use self::recovery::{Recovery, RecoveryError};
 use self::roll::Roll;
 use super::is_passing;
 use super::session::{Group, random_id};
-use crate::node::config::ClusterConfig;
+use crate::config::ClusterConfig;
 use crate::wire::message::{ChangePlace, ChangeVote, Packet, Standing};
 use crate::wire::place::Places;
 use crate::wire::recovery::{Datagram, Request, Response, Step};
@@ -39,7 +39,7 @@ pub enum MembershipError {
     #[error("the membership change timed out: {0}. It may still complete; repeat the request to find out")]
     TimedOut(String),
     /// No leader that supports membership changes responded.
-    #[error("no leader responded: check `client status`. Membership changes need version 0.1.1 or later")]
+    #[error("no leader responded. Membership changes need version 0.1.1 or later")]
     NoLeader,
     /// The socket failed.
     #[error("socket: {0}")]

@@ -180,7 +180,7 @@ impl<M: StateMachine> Replica<M> {
     pub fn hand_over(&mut self, now: u64) -> bool {
         self.ctx.advance(now);
         if !matches!(self.state.role(), Role::Freezing | Role::ViewChange) {
-            let successor = self.successor_view();
+            let successor = self.successor_view(None);
             if successor.is_some() && !self.ctx.planted(Plant::V2) {
                 // Once the probe commits, only members that acknowledged it qualify as the successor.
                 self.probe_if_idle();
@@ -190,36 +190,54 @@ impl<M: StateMachine> Replica<M> {
         self.leadership_transfer.is_none()
     }
 
+    /// Transfers leadership to `to`, or to any voter, and holds back requests while it catches up. Call this while this replica leads,
+    /// until it returns true: then the successor did not catch up in time, and the transfer is cancelled.
+    pub(crate) fn hand_over_to(&mut self, now: u64, to: Option<ReplicaId>) -> bool {
+        self.ctx.advance(now);
+        self.probe_if_idle();
+        let (is_overdue, successor) = (self.begin_transfer(false), self.successor_view(to));
+        if is_overdue || successor.is_some() {
+            self.transfer_to(successor, false);
+        }
+        self.leadership_transfer.is_none()
+    }
+
+    /// Starts a transfer unless one is under way. Returns whether its time is up.
+    fn begin_transfer(&mut self, is_own: bool) -> bool {
+        let new = LeadershipTransfer {
+            leave_at: self.ctx.now + self.ctx.config.leader_timeout_ns / 2,
+            is_own,
+            held: Vec::new(),
+        };
+        self.ctx.now >= self.leadership_transfer.get_or_insert(new).leave_at
+    }
+
     /// Moves to the first view in which voters can change, which this replica also leads. From then on, hands over to another voter.
     pub(super) fn start_own_transfer(&mut self) {
         if self.leadership_transfer.as_ref().is_none_or(|transfer| transfer.is_own) {
             let own = (!self.state.is_reconfigurable())
                 .then(|| compat::first_reconfigurable_view(self.ctx.config.me));
-            self.transfer_to(own.or_else(|| self.successor_view()), true);
+            self.transfer_to(own.or_else(|| self.successor_view(None)), true);
         }
     }
 
     /// Leaves for `view` once nothing is in flight. Without a view, cancels the transfer.
     fn transfer_to(&mut self, view: Option<View>, is_own: bool) {
         let Some(view) = view else { return self.end_transfer() };
-        let leave_at = self.ctx.now + self.ctx.config.leader_timeout_ns / 2;
-        let leave_at = self
-            .leadership_transfer
-            .get_or_insert(LeadershipTransfer { leave_at, is_own, held: Vec::new() })
-            .leave_at;
         let is_drained =
             !self.has_reads() && !self.pipeline.has_queued() && self.state.commit() == self.state.last_op();
-        if is_drained || self.ctx.now >= leave_at {
+        if self.begin_transfer(is_own) || is_drained {
             self.leave_for(view, Departure::Handover);
         }
     }
 
     /// The next view whose leader is a responsive voter that holds every committed op.
-    fn successor_view(&self) -> Option<View> {
+    fn successor_view(&self, only: Option<ReplicaId>) -> Option<View> {
         let Self { ctx, state, .. } = self;
         (1..MEMBERS_MAX as u64).map(|ahead| View(state.view().0 + ahead)).find(|view| {
             let activity = &self.peers[state.leader_of(*view)].activity;
             state.is_leader()
+                && only.is_none_or(|only| only == state.leader_of(*view))
                 && state.voters().has(state.leader_of(*view))
                 && activity.progress.holds(state.commit())
                 && ctx.is_within(activity.heard_at, ctx.config.step_down_ns)

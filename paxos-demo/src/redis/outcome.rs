@@ -1,0 +1,190 @@
+//! Turns outcomes of the store and refused requests into replies. Errors use the wording of Redis, because clients match on it.
+
+use super::wire::Reply;
+use crate::store::databases::database_of;
+use crate::store::{CommandError, Failure, Outcome};
+
+/// What follows the name of a command.
+pub type Rest<'a> = &'a [&'a [u8]];
+
+/// Whoever needs the keys to be as they were has to be told before anything is done.
+pub const TOO_NEW: &str = "ERR this command requires that every replica runs a release that supports it and has been reachable since \
+ the leader started";
+
+/// How an outcome is told.
+#[derive(Copy, Clone, Debug, PartialEq, Eq)]
+pub enum Shape {
+    /// OK, or nil if a condition did not hold.
+    Ok,
+    /// The value or nil.
+    Bulk,
+    /// The number.
+    Integer,
+    /// 1 for done, 0 for absent.
+    Flag,
+    /// Milliseconds, told as seconds.
+    Seconds,
+    /// The values.
+    Array,
+    /// What kind of value a key has: there is one.
+    Type,
+    /// A place, and the keys before it.
+    Keys,
+    /// The value from one byte to another, these included; negative ones count from its end.
+    Range(i64, i64),
+}
+
+/// Why a request is not even sent to the group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Refusal {
+    /// No such command.
+    Unknown,
+    /// Too few arguments, or too many.
+    Arity,
+    /// A fixed text.
+    Plain(&'static str),
+    /// A text.
+    Said(String),
+}
+
+impl From<CommandError> for Refusal {
+    fn from(error: CommandError) -> Self {
+        Self::Said(format!("ERR {error}"))
+    }
+}
+
+impl Refusal {
+    /// Of a rehearsal that wants more than it `may`.
+    pub(super) fn beyond(may: std::fmt::Arguments<'_>) -> Self {
+        Self::Said(format!("ERR limit exceeded: scripts and transactions may {may}; nothing was applied"))
+    }
+
+    /// What is said, kind first.
+    pub fn text(self, name: &str, arguments: &[&[u8]]) -> String {
+        match self {
+            Self::Unknown => unknown_command(arguments),
+            Self::Arity => format!("ERR wrong number of arguments for '{name}' command"),
+            Self::Plain(text) => text.to_owned(),
+            Self::Said(text) => text,
+        }
+    }
+}
+
+impl Shape {
+    /// The reply that tells an outcome.
+    pub fn reply(self, name: &str, outcome: Outcome<'_>) -> Reply {
+        let bulk = |value: &[u8]| Reply::Bulk(value.to_vec());
+        match (self, outcome) {
+            (_, Outcome::Failure(failure)) => Reply::Error(failure_text(name, failure)),
+            (Self::Ok, Outcome::Done) => Reply::OK,
+            (Self::Ok | Self::Bulk, Outcome::Absent) => Reply::Null,
+            (Self::Bulk, Outcome::Value(value)) => bulk(value),
+            (Self::Integer, Outcome::Integer(number)) => Reply::Integer(number),
+            (Self::Flag, Outcome::Done) => Reply::Integer(1),
+            (Self::Flag, Outcome::Absent) => Reply::Integer(0),
+            (Self::Seconds, Outcome::Integer(ms)) if ms < 0 => Reply::Integer(ms),
+            (Self::Seconds, Outcome::Integer(ms)) => Reply::Integer(ms / 1000 + i64::from(ms % 1000 >= 500)),
+            (Self::Keys, Outcome::Values(values)) => {
+                let mut values = values.iter().flatten();
+                let next = values.next().and_then(|next| next.try_into().ok()).map_or(0, u64::from_le_bytes);
+                let keys = values.map(|key| bulk(database_of(key).1)).collect();
+                Reply::Array(vec![bulk(next.to_string().as_bytes()), Reply::Array(keys)])
+            }
+            (Self::Type, Outcome::Integer(0)) => Reply::Simple("none"),
+            (Self::Type, Outcome::Integer(_)) => Reply::Simple("string"),
+            (Self::Range(..), Outcome::Absent) => Reply::Bulk(Vec::new()),
+            (Self::Range(from, to), Outcome::Value(value)) => bulk(range(value, from, to)),
+            (Self::Array, Outcome::Values(values)) => {
+                Reply::Array(values.iter().map(|value| value.map_or(Reply::Null, bulk)).collect())
+            }
+            _ => Reply::Error("ERR the group's response does not match this command".to_owned()),
+        }
+    }
+}
+
+/// The bytes that GETRANGE returns.
+fn range(value: &[u8], from: i64, to: i64) -> &[u8] {
+    let length = value.len() as i64;
+    if from < 0 && to < 0 && from > to {
+        return &[];
+    }
+    let [from, last] =
+        [from, to].map(|at| if at < 0 { (length + at).max(0) } else { at.min(length) } as usize);
+    value.get(from..value.len().min(last + 1)).unwrap_or_default()
+}
+
+fn failure_text(name: &str, failure: Failure) -> String {
+    match failure {
+        Failure::OutOfMemory => format!("OOM {failure}"),
+        Failure::Expiry => format!("ERR {failure} in '{name}' command"),
+        _ => format!("ERR {failure}"),
+    }
+}
+
+/// In the words of Redis 7, but for the arguments: one may be a password, and errors end in logs.
+fn unknown_command(arguments: &[&[u8]]) -> String {
+    let name = arguments.first().copied().unwrap_or_default();
+    format!("ERR unknown command '{}', with args beginning with: ", printable(name))
+}
+
+/// At most 128 bytes, on one line: an error ends with its line.
+pub(super) fn printable(bytes: &[u8]) -> String {
+    let text = String::from_utf8_lossy(&bytes[..bytes.len().min(128)]);
+    text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::redis::catalog::translate;
+
+    fn refused(line: &str) -> String {
+        let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+        let name = line.split(' ').next().unwrap();
+        translate(name, &words[1..]).expect_err("refused").text(name, &words)
+    }
+
+    #[test]
+    fn errors_are_redis_own() {
+        assert_eq!(refused("foo s3cret"), "ERR unknown command 'foo', with args beginning with: ");
+        assert_eq!(refused("foo"), "ERR unknown command 'foo', with args beginning with: ");
+        for line in ["get", "get a b", "set k", "mset k", "mset k v l", "dbsize x", "ttl", "expire k"] {
+            let name = line.split(' ').next().unwrap();
+            assert_eq!(refused(line), format!("ERR wrong number of arguments for '{name}' command"));
+        }
+        assert_eq!(refused("incrby k x"), "ERR value is not an integer or out of range");
+        assert_eq!(refused("decrby k -9223372036854775808"), "ERR decrement would overflow");
+        assert_eq!(refused("setex k 0 v"), "ERR invalid expire time in 'setex' command");
+        let overflow = "ERR invalid expire time in 'expire' command";
+        assert_eq!(refused("expire k 9223372036854775807"), overflow);
+        assert_eq!(refused("expire k 1 SOON"), "ERR Unsupported option SOON");
+        assert!(refused(&format!("foo {}", "x".repeat(100_000))).len() < 500);
+    }
+
+    #[test]
+    fn a_range_is_that_of_redis() {
+        for (from, to, part) in [
+            (0, 3, "This"),
+            (0, -1, "This is a string"),
+            (-3, -1, "ing"),
+            (10, 100, "string"),
+            (5, 3, ""),
+            (-1, -3, ""),
+            (-5000, 10_000, "This is a string"),
+            (0, -5000, "T"),
+            (16, 20, ""),
+            (i64::MIN, i64::MAX, "This is a string"),
+        ] {
+            assert_eq!(range(b"This is a string", from, to), part.as_bytes(), "{from} {to}");
+        }
+        assert_eq!(range(b"", 0, -1), b"");
+    }
+
+    #[test]
+    fn seconds_are_rounded_as_redis_rounds() {
+        let seconds = |ms| Shape::Seconds.reply("ttl", Outcome::Integer(ms));
+        for (ms, expected) in [(-2, -2), (-1, -1), (0, 0), (499, 0), (500, 1), (1499, 1), (10_000, 10)] {
+            assert_eq!(seconds(ms), Reply::Integer(expected));
+        }
+    }
+}

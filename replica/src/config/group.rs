@@ -1,0 +1,106 @@
+//! The group, as whoever starts a member or a client names it.
+
+use std::io;
+use std::net::{SocketAddr, UdpSocket};
+use std::ops::{Deref, DerefMut};
+use std::path::Path;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
+
+use electrode::abi::MEMBERS_MAX;
+
+use super::hosts::{self, LookUp};
+use super::{ClusterConfig, ConfigError, MemberSettings};
+
+/// The configuration that a group's members and clients share. It dereferences to [`ClusterConfig`].
+///
+/// # Examples
+///
+/// ```no_run
+/// use electrode_replica::Group;
+///
+/// let members = (1..=3).map(|host| ([10, 0, 0, host], 7100).into()).collect();
+/// let group = Group::new(1, members);
+/// std::fs::write("cluster.toml", group.to_toml())?;
+/// assert_eq!(Group::load("cluster.toml")?.replicas.len(), 3);
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+#[doc(alias = "Cluster")]
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Group {
+    config: ClusterConfig,
+    /// Of the member that is started with it.
+    pub(crate) state_bytes_max: Option<u64>,
+    pub(crate) loss_window: Option<Duration>,
+}
+
+impl Group {
+    /// Creates the configuration of group `number` from its members' addresses, in index order. All other
+    /// settings have their defaults, including durability `memory`.
+    pub fn new(number: u32, members: Vec<SocketAddr>) -> Self {
+        ClusterConfig::new(number, members).into()
+    }
+
+    /// Reads a `cluster.toml`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file is unreadable or invalid, or if a host name does not resolve.
+    pub fn load(path: impl AsRef<Path>) -> Result<Self, ConfigError> {
+        Self::load_with(path.as_ref(), &mut hosts::system)
+    }
+
+    pub(crate) fn load_with(path: &Path, look_up: &mut LookUp<'_>) -> Result<Self, ConfigError> {
+        let (config, MemberSettings { state_bytes_max, loss_window }) =
+            ClusterConfig::load_for_member(path, look_up)?;
+        Ok(Self { config, state_bytes_max, loss_window })
+    }
+
+    /// Creates a group on loopback addresses, for tests and experiments in one or several processes. The
+    /// addresses are unique to the calling process, so concurrent tests do not race for ports.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `members` is not 1 to 32, or if no addresses can be bound.
+    pub fn loopback(members: u8) -> io::Result<Self> {
+        static GROUPS: AtomicU32 = AtomicU32::new(0);
+        if !(1..=MEMBERS_MAX).contains(&members.into()) {
+            let reason = format!("{members} members; a group has 1 to {MEMBERS_MAX}");
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, reason));
+        }
+        let mut refused = None;
+        for _ in 0..256 {
+            // 22 bits of a process id, 8 of a count: 16 in the address and 14 in the port, below those that the system gives away.
+            let number = std::process::id() << 8 | GROUPS.fetch_add(1, Ordering::Relaxed) & 0xff;
+            let [_, _, x, y] = (number & 0xffff).to_be_bytes();
+            let port = 16_384 + (number >> 16 & 0x3fff) as u16;
+            let members: Vec<SocketAddr> = (1..=members).map(|i| ([127, x, y, i], port).into()).collect();
+            // A long-lived process may count round, and somebody may listen on every address.
+            match members.iter().try_for_each(|addr| UdpSocket::bind(addr).map(drop)) {
+                Ok(()) => return Ok(Self::new(number, members)),
+                Err(error) => refused = Some(error),
+            }
+        }
+        Err(refused.expect("tried and refused"))
+    }
+}
+
+impl From<ClusterConfig> for Group {
+    fn from(config: ClusterConfig) -> Self {
+        Self { config, state_bytes_max: None, loss_window: None }
+    }
+}
+
+impl Deref for Group {
+    type Target = ClusterConfig;
+
+    fn deref(&self) -> &ClusterConfig {
+        &self.config
+    }
+}
+
+impl DerefMut for Group {
+    fn deref_mut(&mut self) -> &mut ClusterConfig {
+        &mut self.config
+    }
+}

@@ -1,0 +1,158 @@
+//! Writes what must be stored before the replica continues: its metadata and, with durability `process`, drained log entries.
+
+use electrode::types::OpNumber;
+use electrode::{Event, Keeping};
+
+use super::inbox::Inbox;
+use super::{Driver, DriverError};
+use crate::core::{About, Action, Replica};
+use crate::machine::StateMachine;
+use crate::storage::{KernelLog, Storage, StorageError};
+
+/// Ops that are applied between two looks at the clock.
+const STEP_OPS: u64 = 16;
+
+/// Takes what an endpoint hands over. A failure to keep it ends the replica.
+pub(super) struct EventSink<'a, M> {
+    pub replica: &'a mut Replica<M>,
+    pub storage: &'a mut dyn Storage,
+    pub inbox: &'a mut Inbox,
+    pub now: u64,
+    pub kept: Result<(), StorageError>,
+}
+
+impl<M: StateMachine> EventSink<'_, M> {
+    pub fn take(&mut self, event: &Event<'_>) {
+        match event {
+            Event::Keep(keeping) => self.kept = self.keep(keeping),
+            event => self.inbox.take(self.replica, self.now, event),
+        }
+    }
+
+    /// The same where nobody waits for it. One commit number may stand for thousands of ops: they are applied a few at a time.
+    /// Who catches up knows that number already, and applies each batch as it comes.
+    pub fn take_in_steps(&mut self, event: &Event<'_>, mut after_step: impl FnMut()) {
+        if let Event::Commit { view, commit } = *event {
+            while let step = OpNumber(self.replica.applied().0 + STEP_OPS)
+                && step < commit
+            {
+                self.take(&Event::Commit { view, commit: step });
+                if self.replica.applied() < step {
+                    break;
+                }
+                after_step();
+            }
+        }
+        let before = self.replica.applied();
+        self.take(event);
+        if self.replica.applied() > before {
+            after_step();
+        }
+    }
+
+    /// Writes what the kernel forgets, or others hear of, after this.
+    fn keep(&mut self, keeping: &Keeping<'_>) -> Result<(), StorageError> {
+        while let Some(entry) = self.replica.next_logged() {
+            self.storage.append(&entry)?;
+        }
+        self.storage.poll()?;
+        keeping.done();
+        Ok(())
+    }
+}
+
+/// What is to be written next.
+#[derive(Debug, Default)]
+pub(super) struct Saving {
+    pub next: Option<Action>,
+    /// The operator knows that it cannot be written.
+    told: bool,
+}
+
+impl<M: StateMachine> Driver<M> {
+    /// Writes what must be on disk before anything that follows; whether it is. A replica that holds in memory what the group may
+    /// need waits for a disk that takes nothing.
+    pub(super) fn save(&mut self, action: Action) -> Result<bool, DriverError> {
+        // What was said before need not wait for the disk.
+        self.endpoint.flush()?;
+        let saved = match &action {
+            Action::SaveState { view, last_normal_view } => self.storage.save_state(*view, *last_normal_view),
+            Action::SavePast(past) => self.storage.save_past(past),
+            Action::SaveMember { peer, born } => self.storage.save_member(*peer, *born),
+            _ => Ok(()),
+        };
+        match saved {
+            Err(StorageError::Io { what, path, source }) if !self.replica.config().durable => {
+                if !std::mem::replace(&mut self.saving.told, true) {
+                    self.inbox.events.warn(
+                        About::default(),
+                        &format!(
+                            "{what} {}: {source}. This replica keeps its state and waits until the write \
+                         succeeds: is the disk full?",
+                            path.display()
+                        ),
+                    );
+                }
+                self.saving.next = Some(action);
+                Ok(false)
+            }
+            saved => {
+                self.saving.told = false;
+                self.replica.on_saved(self.endpoint.now_ns());
+                Ok(saved.map(|()| true)?)
+            }
+        }
+    }
+
+    /// The endpoint keeps its part of the log there.
+    pub(crate) fn close_with(&mut self, log: Option<KernelLog>) {
+        self.kernel_log = log;
+    }
+
+    /// The end of an orderly life: nothing is acknowledged any more, and what was outlives the machine.
+    pub(crate) fn close(&mut self) -> Result<(), DriverError> {
+        let Some(log) = self.kernel_log.take() else { return Ok(()) };
+        self.freeze_gate()?;
+        self.storage.end();
+        self.storage.poll()?;
+        Ok(log.close()?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use electrode::types::{ReplicaId, View};
+
+    use super::*;
+    use crate::core::tests::{following, payload, set};
+    use crate::storage::MemoryStorage;
+
+    /// Steps in which a follower applies 20 batches of a step each, whose commit it hears of first or last.
+    fn steps(commit_first: bool) -> u64 {
+        let (mut replica, mut inbox) = (following(3), Inbox::default());
+        let mut storage = MemoryStorage::without_directory(ReplicaId(1), 0).storage;
+        let mut sink = EventSink {
+            replica: &mut replica,
+            storage: &mut *storage,
+            inbox: &mut inbox,
+            now: 0,
+            kept: Ok(()),
+        };
+        let (view, commit, command) = (View(0), OpNumber(20 * STEP_OPS), set("v"));
+        let payload = &payload(&[(1, 1, &command[..]); STEP_OPS as usize]);
+        let mut events: Vec<_> = (0..20)
+            .map(|at| (OpNumber(at * STEP_OPS + 1), OpNumber((at + 1) * STEP_OPS)))
+            .map(|(first, last)| Event::Logged { view, first, last, payload })
+            .collect();
+        events.insert(if commit_first { 0 } else { events.len() }, Event::Commit { view, commit });
+        let mut steps = 0;
+        events.iter().for_each(|event| sink.take_in_steps(event, || steps += 1));
+        assert_eq!(replica.applied(), commit);
+        steps
+    }
+
+    #[test]
+    fn who_catches_up_pauses_as_often_as_who_keeps_up() {
+        assert_eq!([steps(false), steps(true)], [20, 20]);
+    }
+}
