@@ -232,8 +232,14 @@ fn removed_member_gets_no_traffic(backend: BackendChoice, durability: Durability
     });
 
     let members = client.group().members().to_vec();
-    let socket =
-        cluster.fabric().unwrap().host(3).run(|| std::net::UdpSocket::bind(members[3])).unwrap().unwrap();
+    let socket = cluster
+        .fabric()
+        .unwrap()
+        .host(3)
+        .netns()
+        .run(|| std::net::UdpSocket::bind(members[3]))
+        .unwrap()
+        .unwrap();
     let first = wait_for("a leader", || leader(&cluster));
     cluster.kill(first).unwrap();
     client.put(b"key", b"during").unwrap();
