@@ -8,13 +8,12 @@ mod choices;
 mod client;
 pub mod commands;
 mod get;
+mod hints;
 mod key;
 #[cfg(not(electrode_server))]
 mod lab;
-mod leave;
 mod log;
 mod member;
-pub(crate) mod moment;
 pub(crate) mod network;
 pub mod privileges;
 mod proof;
@@ -25,6 +24,7 @@ mod replica;
 mod rescue;
 mod restore;
 pub mod serve;
+mod signals;
 mod status;
 pub mod stop;
 mod stop_replica;
@@ -32,7 +32,7 @@ mod sweeper;
 #[cfg(test)]
 mod tests;
 
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 pub use adopt::{AdoptArgs, AdoptError};
 pub use backup::{BackupArgs, BackupError};
@@ -86,7 +86,14 @@ enum Program {
 
 /// Parses the arguments of this process, runs the subcommand and returns the exit code.
 pub fn main() -> u8 {
-    match Program::parse() {
+    let matches =
+        Program::command().mut_subcommand("member", member::LaterRequest::augment_subcommands).get_matches();
+    if let Some(member) = matches.subcommand_matches("member")
+        && let Ok(request) = member::LaterRequest::from_arg_matches(member)
+    {
+        return commands::exit_code(request.run(member).map(|()| EXIT_DONE), None);
+    }
+    match Program::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()) {
         Program::Released(command) => commands::run_and_say(*command),
         Program::Recover(args) => commands::exit_code(recover::recover(&args).map(|()| EXIT_DONE), None),
     }

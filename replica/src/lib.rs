@@ -7,6 +7,7 @@
 //! | [`App`] | your state machine, with typed commands; the rules for `apply` and for upgrades |
 //! | [`Node`], [`Builder`], [`Group`] | run a member in this process |
 //! | [`ClusterConfig`], [`Durability`], [`Timeouts`] | the settings of a group, as in cluster.toml |
+//! | [`Admin`], [`Probes`] | reload, leadership transfer, planned stop, health and metrics |
 //! | [`Client`] | send requests from outside the group |
 //! | [`WriteError`], [`Reason`] | the outcome and cause of a failed request |
 //! | [`Membership`] | membership changes and disaster recovery |
@@ -16,6 +17,7 @@
 mod app;
 #[doc(hidden)]
 pub mod client;
+mod config;
 #[doc(hidden)]
 pub mod core;
 #[doc(hidden)]
@@ -37,11 +39,12 @@ pub mod wire;
 pub use app::{App, Typed, pack, unpack};
 pub use client::membership::{Change, Member, Membership, MembershipError, Recovery, RecoveryError};
 pub use client::{Call, Client, RawClient, Reason, Ticket, WriteError};
+pub use config::{Batching, ClusterConfig, ConfigError, Durability, LogLevel, Timeouts};
 pub use electrode::Choice;
 pub use machine::{
     ANSWER_BYTES_MAX, At, Changes, Ground, Halt, Image, Maker, RestoreError, StateMachine, Stats, Verb,
 };
-pub use node::config::{Batching, ClusterConfig, ConfigError, Durability, LogLevel, Timeouts};
-pub use node::driver::Notice;
+pub use node::driver::{Notice, Remedy};
 pub use node::opening::OpenError;
+pub use node::{Admin, Health, NotSafe, Probes, ReloadError, TransferError};
 pub use node::{Builder, Group, Node, RawNode, Role, Status, Stopped, Watch};

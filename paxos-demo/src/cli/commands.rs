@@ -60,7 +60,7 @@ pub enum CommandError {
     #[error(transparent)]
     Config(#[from] ConfigError),
     /// `key`.
-    #[error(transparent)]
+    #[error("{0}{hint}", hint = super::hints::key_file(.0))]
     KeyFile(#[from] KeyFileError),
     /// `simulate`.
     #[error(transparent)]
@@ -93,7 +93,7 @@ pub fn run_and_say(command: Command) -> u8 {
 }
 
 /// Prints the error, if there is one, and returns the exit code.
-pub(super) fn exit_code(result: Result<u8, impl std::error::Error>, log: Option<log::LogFormat>) -> u8 {
+pub(super) fn exit_code(result: Result<u8, impl std::fmt::Display>, log: Option<log::LogFormat>) -> u8 {
     match result {
         Ok(EXIT_DONE) if crate::is_output_lost() => {
             eprintln!("error: not all of the output could be written");
@@ -198,8 +198,9 @@ fn client(args: &ClientArgs) -> Result<u8, CommandError> {
         ClientRequestArgs::Status { json, wait } => {
             let mut known = config;
             let locate = || {
-                known = reach::as_it_is(&known);
-                Ok((known.clone(), open(&known)?))
+                let members;
+                (known, members) = reach::with_members(&known);
+                Ok((known.clone(), members, open(&known)?))
             };
             return status::status(locate, *json, *wait, timeout);
         }

@@ -95,6 +95,7 @@ impl Fault {
 pub(super) struct Wish {
     pub member: ReplicaId,
     pub votes: bool,
+    pub for_good: bool,
     pub until: u64,
 }
 

@@ -1,16 +1,13 @@
 //! What a replica wants done: the outputs of the core, carried out by the driver in order.
 
-use crate::core::arena::Arena;
 use crate::core::log::{LogEntry, NotContiguous};
 use crate::core::news::{About, News};
 use crate::core::past::Past;
 use crate::core::snapshot::Snapshot;
-use crate::core::tally::Tally;
-use crate::wire::message::{ClientReply, MessageError};
+use crate::wire::message::MessageError;
 use crate::wire::peer::{PeerMessage, Refusal};
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
-use std::collections::VecDeque;
 use std::net::SocketAddr;
 use thiserror::Error;
 
@@ -201,7 +198,7 @@ pub enum Warning {
     /// The group was founded more than once, and a directory of another founding is in use.
     #[error(
         "replica {member} has a different cluster ID from this replica, so they ignore each other. \
-         Restart the one whose data directory is obsolete with an empty directory and --bootstrap"
+         Bootstrap the one whose data directory is obsolete with an empty directory"
     )]
     OtherFounding {
         /// The member.
@@ -259,10 +256,7 @@ pub enum Warning {
         member: ReplicaId,
     },
     /// Members were added while this one was away.
-    #[error(
-        "the address of voter {0} is not known yet. If this persists, run `paxos-demo member save` on \
-         this host and send this replica SIGHUP"
-    )]
+    #[error("the address of voter {0} is not known yet. If this persists, update and reload cluster.toml")]
     UnknownVoter(ReplicaId),
     /// A question was refused: the state machine panicked at it.
     #[error("the application panicked in a query; the query was rejected and the state is unchanged")]
@@ -339,9 +333,8 @@ pub enum Fatal {
     /// The group was founded again without this replica's directory.
     #[error(
         "the data directory has a different cluster ID from replicas {members:?}, and was left unchanged. \
-         To join them, start with an empty directory and --bootstrap (--replace if this replica ID has \
-         already run in their group). If the directory holds a key-value store's log, `paxos-demo backup \
-         --data-dir` can save it"
+         To join them, bootstrap with an empty directory (or start as a replacement, if this replica ID has \
+         already run in their group)"
     )]
     OtherFounding {
         /// Who is of another one.
@@ -363,9 +356,7 @@ pub enum Fatal {
     #[error(
         "the state is lost: {lost} of {members} replicas lost their in-memory logs at the same time, so \
          the others cannot tell what was committed. Keep the surviving replicas running: with durability \
-         memory they hold the only copy. `paxos-demo backup --from N` saves the state of replica N. For \
-         the key-value store, `paxos-demo adopt` saves it and restores it into a new group with empty \
-         data directories"
+         memory they hold the only copy"
     )]
     StateLost {
         /// Members without memory.
@@ -403,54 +394,4 @@ pub enum BatchFlaw {
     /// More or fewer entries than ops.
     #[error("the entry count does not match the op range")]
     Count,
-}
-
-/// Queue of outputs, and the memory of encoded replies.
-#[derive(Debug, Default)]
-pub(super) struct Outbox {
-    actions: VecDeque<Action>,
-    replies: Arena,
-    pub(super) tally: Tally,
-}
-
-impl Outbox {
-    pub(super) fn push(&mut self, action: Action) {
-        self.actions.push_back(action);
-    }
-
-    pub(super) fn pop(&mut self) -> Option<Action> {
-        self.actions.pop_front()
-    }
-
-    /// The next batch to be appended, if no other log is to be installed before it.
-    pub(super) fn next_logged(&mut self) -> Option<LogEntry> {
-        let is_of_log = |action: &Action| matches!(action, Action::LogAppend(_) | Action::InstallLog { .. });
-        let at = self.actions.iter().position(is_of_log)?;
-        if matches!(self.actions[at], Action::InstallLog { .. }) {
-            return None;
-        }
-        match self.actions.remove(at) {
-            Some(Action::LogAppend(entry)) => Some(entry),
-            _ => None,
-        }
-    }
-
-    pub(super) fn is_empty(&self) -> bool {
-        self.actions.is_empty()
-    }
-
-    pub(super) fn send(&mut self, to: ReplicaId, message: PeerMessage) {
-        self.push(Action::Send { to, message });
-    }
-
-    pub(super) fn reply(&mut self, to: SocketAddr, reply: &ClientReply<'_>) {
-        self.tally.note(reply);
-        self.message(to, reply.encoded_bytes(), |out| reply.encode(out));
-    }
-
-    /// A datagram for a client, of at most `bytes_max`.
-    pub(super) fn message(&mut self, to: SocketAddr, bytes_max: usize, write: impl FnOnce(&mut BytesMut)) {
-        let bytes = self.replies.build(bytes_max, write);
-        self.push(Action::Reply { to, bytes });
-    }
 }

@@ -2,66 +2,41 @@
 
 use std::fmt;
 use std::marker::PhantomData;
-use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, mpsc};
 use std::thread::JoinHandle;
+use std::time::Duration;
 
 use electrode::Choice;
-use tokio::sync::watch;
 
+use super::admin::Admin;
 use super::builder::Builder;
-use super::driver::{Driver, DriverError};
-use super::group::Group;
-use super::key_file::reload::KeySource;
-use super::opening::OpenError;
-use super::reception::Reception;
+use super::driver::{Hints, Notice, Operator};
+use super::local::LocalTransport;
+use super::names;
+use super::opening::{OpenError, Opened};
+use super::probes::Probes;
+use super::settings::{ReloadHook, SettingsSource};
+use super::status::{Status, StatusPublisher, Stopped, Watch};
+use super::thread::{self, Command};
+use super::vitals::Monitor;
 use crate::app::{App, Typed};
 use crate::client::calls::Calls;
-use crate::client::desk::{Desk, wait_for};
-use crate::client::session::Group as Members;
-use crate::client::{Call, Reason, Ticket, WriteError, verbs};
-use crate::machine::{Maker, StateMachine, Verb, message_of};
+use crate::client::queue::{Queue, join, lock};
+use crate::client::{Call, Reason, Ticket, WriteError, session, verbs};
+use crate::config::group::Group;
+use crate::machine::{Maker, StateMachine, Verb};
 
-pub use crate::core::status::RoleName as Role;
-
-/// A node's status.
-#[derive(Clone, Debug)]
-#[non_exhaustive]
-pub struct Status {
-    /// The member's index.
-    pub id: u8,
-    /// The member's current role.
-    pub role: Role,
-    /// The view number, which increases with each new leader.
-    #[doc(alias = "term")]
-    pub view: u64,
-    /// The leader's index, if known.
-    pub leader: Option<u8>,
-    /// Whether the group appears able to make progress: a leader is in contact with a quorum, or a follower
-    /// with its leader.
-    pub quorum: bool,
-    /// The op number of the last applied command.
-    pub applied: u64,
-    /// The error that stopped the node, if any.
-    pub stopped: Option<Arc<Stopped>>,
-}
-
-/// The error that stopped a node.
-#[derive(thiserror::Error)]
-#[non_exhaustive]
-pub enum Stopped {
-    /// The replica hit a fatal error.
-    #[error(transparent)]
-    Failed(#[from] DriverError),
-    /// The application panicked.
-    #[error("the application panicked at op {op}: {message}")]
-    Panicked {
-        /// The op being applied, or the next one to apply.
-        op: u64,
-        /// The panic message.
-        message: String,
-    },
+/// The options of a [`Builder`] that take effect after the replica is open.
+#[derive(Default)]
+pub(super) struct NodeOptions {
+    pub requests_max: Option<usize>,
+    pub timeout: Option<Duration>,
+    pub notices: Option<Box<Operator>>,
+    pub hints: Option<Hints>,
+    pub config_file: Option<PathBuf>,
+    pub on_reload: Option<Box<ReloadHook>>,
+    pub drop_privileges: bool,
 }
 
 /// A member of a group that replicates an [`App`].
@@ -117,7 +92,9 @@ impl<A> From<RawNode> for Node<A> {
 impl<A: App> Node<A> {
     /// Returns a builder for member `id` of `group`.
     pub fn builder(group: Group, id: u8) -> Builder<Self> {
-        Builder::new(group, id, Maker::new(|| Box::new(Typed(A::default())) as Box<dyn StateMachine>))
+        let machines = Maker::new(|| Box::new(Typed(A::default())) as Box<dyn StateMachine>);
+        let launch = |opened, options, clients| RawNode::launch_boxed(machines, opened, options, clients);
+        Builder::with_launcher(group, id, Some(Box::new(launch)))
     }
 
     /// Replicates a command and returns its response. It is applied exactly once, across retransmissions and
@@ -132,7 +109,7 @@ impl<A: App> Node<A> {
     /// If the [`Call`] is dropped after its first poll, the command may still be applied, at most once.
     #[doc(alias = "propose")]
     pub fn write(&self, command: A::Command) -> Call<A::Answer, WriteError> {
-        verbs::write::<A>(&self.raw.0.desk, &command, None)
+        verbs::write::<A>(&self.raw.0.admin.queue, &command, None)
     }
 
     /// Like [`Self::write`], but the command is applied exactly once even if the caller restarts and retries
@@ -147,7 +124,7 @@ impl<A: App> Node<A> {
     ///
     /// After dropping the call, retry with the same ticket and command to learn the outcome.
     pub fn write_as(&self, ticket: Ticket, command: A::Command) -> Call<A::Answer, WriteError> {
-        verbs::write::<A>(&self.raw.0.desk, &command, Some(ticket))
+        verbs::write::<A>(&self.raw.0.admin.queue, &command, Some(ticket))
     }
 
     /// Opens a session and returns its first [`Ticket`].
@@ -156,7 +133,7 @@ impl<A: App> Node<A> {
     ///
     /// As for [`Self::write`]. It is always safe to retry.
     pub fn session(&self) -> Call<Ticket, WriteError> {
-        verbs::session(&self.raw.0.desk)
+        verbs::session(&self.raw.0.admin.queue)
     }
 
     /// Performs a linearizable read: the response reflects every write that completed before it, through any
@@ -168,7 +145,7 @@ impl<A: App> Node<A> {
     /// read.
     #[doc(alias = "linearizable", alias = "ReadIndex")]
     pub fn read(&self, query: A::Query) -> Call<A::Answer, Reason> {
-        verbs::read::<A>(&self.raw.0.desk, &query)
+        verbs::read::<A, _>(&query, |query| self.raw.0.admin.queue.clone().read(query))
     }
 
     /// Reads this member's state without contacting the others. The response may be stale.
@@ -179,7 +156,7 @@ impl<A: App> Node<A> {
     /// group and applied its log.
     #[doc(alias = "stale_read")]
     pub fn read_local(&self, query: A::Query) -> Call<A::Answer, Reason> {
-        verbs::read_local::<A>(&self.raw.0.desk, &query)
+        verbs::read::<A, _>(&query, |query| self.raw.read_local(query))
     }
 }
 
@@ -215,6 +192,21 @@ impl<A> Node<A> {
     pub fn stop(self) -> Call<(), Arc<Stopped>> {
         self.raw.stop()
     }
+
+    /// [`RawNode::join`].
+    pub fn join(self) -> Call<(), Arc<Stopped>> {
+        self.raw.join()
+    }
+
+    /// Reload, leadership transfer and planned stop.
+    pub fn admin(&self) -> &Admin {
+        self.raw.admin()
+    }
+
+    /// Health, metrics and the safe-to-stop check.
+    pub fn probes(&self) -> &Probes {
+        self.raw.probes()
+    }
 }
 
 /// A member of a group that replicates a [`StateMachine`]. It is the byte-level counterpart of [`Node`]; see
@@ -224,33 +216,17 @@ pub struct RawNode(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
-    desk: Desk,
-    status: watch::Receiver<Status>,
-    applied: Arc<AtomicU64>,
+    admin: Admin,
+    watch: Watch,
     choice: Choice,
-    renew_keys: Arc<AtomicBool>,
-    stop: Arc<AtomicBool>,
-    /// Nobody waits for a good moment any more.
-    hurry: Arc<AtomicBool>,
+    local: (LocalTransport, session::Group),
     thread: Mutex<Option<JoinHandle<()>>>,
-}
-
-impl Inner {
-    /// Ends the thread and waits for it.
-    fn end(&self) {
-        self.hurry.store(true, Ordering::Relaxed);
-        self.stop.store(true, Ordering::Relaxed);
-        self.desk.counter.bell.ring();
-        let thread = self.thread.lock().unwrap_or_else(|poisoned| poisoned.into_inner()).take();
-        if let Some(thread) = thread {
-            wait_for(thread);
-        }
-    }
 }
 
 impl Drop for Inner {
     fn drop(&mut self) {
-        self.end();
+        self.admin.abort();
+        join(lock(&self.thread).take());
     }
 }
 
@@ -261,46 +237,73 @@ impl RawNode {
         id: u8,
         machine: impl Fn() -> M + Send + Sync + 'static,
     ) -> Builder<Self> {
-        Builder::new(group, id, Maker::new(move || Box::new(machine()) as Box<dyn StateMachine>))
+        let launch = |opened, options, clients| Self::launch(Maker::new(machine), opened, options, clients);
+        Builder::with_launcher(group, id, Some(Box::new(launch)))
     }
 
-    pub(super) fn start<N>(builder: Builder<N>) -> Result<Self, OpenError> {
-        let Builder { opening, machines, group, id, requests_max, notices, .. } = builder;
-        let renew_keys = Arc::new(AtomicBool::new(false));
-        let keys = group.key_file.clone().map(|file| KeySource::new(file, Arc::clone(&renew_keys)));
-        let opened = opening.keys(keys).open()?;
-        let (choice, warnings) = (opened.choice().clone(), opened.warnings().to_vec());
-        let mut driver = opened.into_driver(machines)?;
-        if let Some(hear) = notices {
-            driver.tell(hear);
+    /// Not generic, so that all applications share one copy of the replica, compiled with this crate.
+    #[inline(never)]
+    fn launch_boxed(
+        machines: Maker<Box<dyn StateMachine>>,
+        opened: Opened,
+        options: NodeOptions,
+        clients: session::Group,
+    ) -> Result<Self, OpenError> {
+        Self::launch(machines, opened, options, clients)
+    }
+
+    fn launch<M: StateMachine>(
+        machines: Maker<M>,
+        opened: Opened,
+        options: NodeOptions,
+        clients: session::Group,
+    ) -> Result<Self, OpenError> {
+        let (group, id, choice) = (opened.group.clone(), opened.id, opened.choice().clone());
+        let mut warnings = opened.warnings().to_vec();
+        if let Some(Err(error)) = opened.data_dir.as_deref().map(|dir| names::remember(&group, dir)) {
+            warnings.push(format!("cannot save the resolved member addresses: {error}"));
         }
-        warnings.iter().for_each(|warning| driver.warn(warning));
-        let (desk, jobs) = Desk::new(requests_max).map_err(OpenError::Thread)?;
-        let first = Status {
-            id,
-            role: Role::Forming,
-            view: 0,
-            leader: None,
-            quorum: false,
-            applied: 0,
-            stopped: None,
-        };
-        let (publish, status) = watch::channel(first);
-        let applied = Arc::new(AtomicU64::new(0));
-        let [stop, hurry] = [(); 2].map(|()| Arc::new(AtomicBool::new(false)));
-        let members = Members::new(&group).reading_at(group.follower_reads.then_some(id.into()));
-        driver.guide(members.clone());
-        let calls = Calls::new(members, id.into());
-        let reception =
-            Reception::new(jobs, Arc::clone(&desk.counter), calls, publish.clone(), Arc::clone(&applied));
-        driver.serve(reception)?;
-        let end = (Arc::clone(&stop), Arc::clone(&hurry));
-        let thread = std::thread::Builder::new()
-            .name(format!("electrode-node-{id}"))
-            .spawn(move || live(driver, &end.0, &end.1, &publish))
-            .map_err(OpenError::Thread)?;
+        // Logged now, because a repair of the data directory may explain a failure below.
+        warnings.iter().for_each(|warning| tracing::warn!(replica = id.0, "{warning}"));
+        tracing::info!("replica {id} on {}: {choice}", opened.endpoint().local_addr());
+        opened.keys().into_iter().for_each(|keys| tracing::info!("keys: {}", keys.held()));
+        if options.drop_privileges {
+            electrode::privileges::drop_all()?;
+        }
+        let mut driver = opened.into_driver(machines)?;
+        driver.set_hints(options.hints);
+        if let Some(mut notices) = options.notices {
+            warnings.iter().for_each(|warning| notices(Notice::Warning(warning)));
+            driver.tell(notices);
+        }
+
+        // The endpoint authenticates the packets of the node's own sessions, so they do without the client key.
+        let own = session::Group::new(&group)
+            .reading_at(group.follower_reads.then_some(id.index()))
+            .with_timeout(options.timeout.unwrap_or(clients.timeout()));
+        // By default, the requests of all members together fit into the leader's window.
+        let requests_max = options.requests_max.unwrap_or(group.window_ops() as usize / group.replicas.len());
+        let (publisher, watch) = StatusPublisher::new(id.0);
+        let status = publisher.sender.clone();
+        let local = driver.open_local(requests_max, Duration::from_micros(group.timeouts.busy_poll_us))?;
+        (local.calls, local.status) = (Some(Calls::new(own.clone(), id.index())), Some(publisher));
+        let (queue, transport) = (Arc::clone(&local.consumer.queue), local.transport.clone());
+        driver.guide(own);
+        driver.guide(clients.clone());
+
+        let (monitor, (commands, received)) = (Monitor::default(), mpsc::channel());
+        let probes = Probes::new(monitor.clone(), clients.clone(), id.index()).map_err(OpenError::Thread)?;
+        let admin = Admin { commands, queue, probes, leaving: Arc::default() };
+        driver.show(monitor);
+        driver.leaves_as(Arc::clone(&admin.leaving));
+        driver.follow_settings(SettingsSource::of(options.config_file, group));
+        driver.reloader.hook = options.on_reload;
+
+        let thread = std::thread::Builder::new().name(format!("electrode-node-{id}"));
+        let thread =
+            thread.spawn(move || thread::run(driver, received, &status)).map_err(OpenError::Thread)?;
         let thread = Mutex::new(Some(thread));
-        Ok(Self(Arc::new(Inner { desk, status, applied, choice, renew_keys, stop, hurry, thread })))
+        Ok(Self(Arc::new(Inner { admin, watch, choice, local: (transport, clients), thread })))
     }
 
     /// Replicates a command and returns its response. It is applied exactly once, across retransmissions and
@@ -315,8 +318,7 @@ impl RawNode {
     /// If the [`Call`] is dropped after its first poll, the command may still be applied, at most once.
     #[doc(alias = "propose")]
     pub fn write(&self, command: Vec<u8>) -> Call<Vec<u8>, WriteError> {
-        let desk = self.0.desk.clone();
-        Call::new(async move { desk.ask(Verb::Write, command, None).await })
+        Call::new(self.0.admin.queue.clone().submit(Verb::Write, command, None))
     }
 
     /// Performs a linearizable read: the response reflects every write that completed before it, through any
@@ -328,8 +330,7 @@ impl RawNode {
     /// read.
     #[doc(alias = "linearizable", alias = "ReadIndex")]
     pub fn read(&self, query: Vec<u8>) -> Call<Vec<u8>, Reason> {
-        let desk = self.0.desk.clone();
-        Call::new(async move { desk.ask(Verb::Read, query, None).await.map_err(WriteError::into_reason) })
+        Call::new(self.0.admin.queue.clone().read(query))
     }
 
     /// Reads this member's state without contacting the others. The response may be stale.
@@ -340,14 +341,12 @@ impl RawNode {
     /// group and applied its log.
     #[doc(alias = "stale_read")]
     pub fn read_local(&self, query: Vec<u8>) -> Call<Vec<u8>, Reason> {
-        let desk = self.0.desk.clone();
-        Call::new(async move { desk.look(query).await })
+        self.0.admin.call(|reply| Command::ReadLocal(query, reply), Queue::stop_reason)
     }
 
     /// Returns the node's current status.
     pub fn status(&self) -> Status {
-        let applied = self.0.applied.load(Ordering::Relaxed);
-        Status { applied, ..self.0.status.borrow().clone() }
+        self.0.watch.current()
     }
 
     /// Returns the backend in use and, if it is not eBPF, the reason.
@@ -359,13 +358,12 @@ impl RawNode {
     /// unchanged.
     #[doc(alias = "reload_keys")]
     pub fn renew_keys(&self) {
-        self.0.renew_keys.store(true, Ordering::Relaxed);
-        self.0.desk.counter.bell.ring();
+        self.0.admin.send(Command::ReloadKeys);
     }
 
     /// Subscribes to status changes.
     pub fn watch(&self) -> Watch {
-        Watch { status: self.0.status.clone(), applied: Arc::clone(&self.0.applied) }
+        self.0.watch.clone()
     }
 
     /// Shuts this member down, even if other handles exist, and waits until its resources are released.
@@ -383,65 +381,35 @@ impl RawNode {
     #[doc(alias = "shutdown", alias = "leadership transfer")]
     pub fn stop(self) -> Call<(), Arc<Stopped>> {
         Call::new(async move {
-            self.0.stop.store(true, Ordering::Relaxed);
-            self.0.desk.counter.bell.ring();
-            let mut status = self.0.status.clone();
-            // The thread drops its end when all is gone.
-            while status.changed().await.is_ok() {}
-            self.0.end();
-            match &status.borrow().stopped {
-                Some(stopped) => Err(Arc::clone(stopped)),
-                None => Ok(()),
-            }
+            self.0.admin.request_stop();
+            self.join().await
         })
     }
-}
 
-/// A subscription to a node's status changes.
-#[derive(Clone, Debug)]
-pub struct Watch {
-    status: watch::Receiver<Status>,
-    applied: Arc<AtomicU64>,
-}
-
-impl Watch {
-    /// Waits until the role, view, leader or quorum contact changes. It always delivers the latest status,
-    /// but may skip intermediate ones. Returns `None` once the node has stopped.
-    ///
-    /// # Cancel safety
-    ///
-    /// This method is cancel safe: dropping the future does not mark a change as seen.
-    pub async fn changed(&mut self) -> Option<Status> {
-        self.status.changed().await.ok()?;
-        let applied = self.applied.load(Ordering::Relaxed);
-        Some(Status { applied, ..self.status.borrow_and_update().clone() })
+    /// Waits until the node has stopped and released its resources, without asking it to stop. An error says why it failed.
+    pub fn join(self) -> Call<(), Arc<Stopped>> {
+        Call::new(async move {
+            let mut watch = self.watch();
+            while watch.changed().await.is_some() {}
+            let thread = lock(&self.0.thread).take();
+            join(thread);
+            watch.current().stopped.map_or(Ok(()), Err)
+        })
     }
-}
 
-/// The node's thread. A panic of the application ends this node and nothing else.
-fn live(
-    mut driver: Driver<Box<dyn StateMachine>>,
-    stop: &Arc<AtomicBool>,
-    hurry: &AtomicBool,
-    status: &watch::Sender<Status>,
-) {
-    let stopped =
-        match catch_unwind(AssertUnwindSafe(|| driver.run(stop).and_then(|()| driver.depart(hurry)))) {
-            Ok(Ok(())) => None,
-            Ok(Err(error)) => Some(Stopped::Failed(error)),
-            Err(panic) => {
-                Some(Stopped::Panicked { op: driver.replica().applied().0 + 1, message: message_of(&*panic) })
-            }
-        };
-    let reason = stopped.as_ref().map_or_else(|| "shutdown was requested".to_owned(), ToString::to_string);
-    let reception = driver.leave();
-    // First of all nothing acknowledges in its name any more.
-    drop(driver);
-    status.send_modify(|status| {
-        (status.role, status.leader, status.quorum) = (Role::Stopped, None, false);
-        status.stopped = stopped.map(Arc::new);
-    });
-    if let Some(mut reception) = reception {
-        reception.close(&reason);
+    /// Reload, leadership transfer and planned stop.
+    pub fn admin(&self) -> &Admin {
+        &self.0.admin
+    }
+
+    /// Health, metrics and the safe-to-stop check.
+    pub fn probes(&self) -> &Probes {
+        &self.0.admin.probes
+    }
+
+    /// For a server that runs its own client sessions: the transport to this node, and a group whose addresses and key stay current.
+    #[doc(hidden)]
+    pub fn local_transport(&self) -> (LocalTransport, session::Group) {
+        self.0.local.clone()
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use electrode::udp_offload::{Control, cut_into, make_room, segment_of, take_joined};
 
 use super::Look;
-use crate::client::is_passing;
+use electrode_replica::client::is_passing;
 
 /// Datagrams of one system call at most, and of one piece that the stack cuts apart.
 const BATCH_MAX: usize = 64;

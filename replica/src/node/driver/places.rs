@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use electrode::types::ReplicaId;
 
-use super::Driver;
+use super::{Driver, Remedy};
 use crate::core::{About, VoteChange};
 use crate::machine::StateMachine;
 
@@ -24,16 +24,21 @@ impl<M: StateMachine> Driver<M> {
 
     /// The log has news.
     pub(super) fn follow_places(&mut self) {
+        self.follow_peers();
         match self.locate(self.listed.clone()) {
             Ok(moved) if moved.is_empty() => {}
             Ok(moved) => self.inbox.events.say(
                 About::default(),
                 &format!("member addresses updated from the log: {}", moved.join(", ")),
             ),
-            Err(error) => self.warn(&format!(
-                "cluster.toml conflicts with the known member addresses: {error}. If members are \
-                 unreachable, update the file with `paxos-demo member save`"
-            )),
+            Err(error) => self.inbox.events.advise(
+                About::default(),
+                Remedy::UpdateConfig,
+                &format!(
+                    "cluster.toml conflicts with the known member addresses: {error}. If members are \
+                 unreachable, update the file"
+                ),
+            ),
         }
     }
 
@@ -44,21 +49,31 @@ impl<M: StateMachine> Driver<M> {
         let own = std::mem::replace(&mut members[me], before[me]);
         self.endpoint.move_members(&members)?;
         if own != before[me] {
-            self.warn(&format!(
-                "the last recorded address of this replica is {own}. If it finds no leader, start it \
-                 there, or run `paxos-demo member move {me} {}`",
-                before[me]
-            ));
+            self.inbox.events.advise(
+                About::default(),
+                Remedy::MoveMember,
+                &format!(
+                    "the last recorded address of this replica is {own}. If it finds no leader, start it \
+                 there, or move member {me} to {}",
+                    before[me]
+                ),
+            );
         }
         self.listed = listed;
         for _ in before.len()..members.len() {
             self.replica.add_member(self.endpoint.now_ns());
         }
-        let peers = std::mem::replace(&mut self.peers, self.replica.config().others());
-        self.inbox.ways.doubt(self.peers.difference(peers));
+        self.follow_peers();
         self.clients.iter().for_each(|clients| clients.follow(&self.listed, self.replica.places()));
         let moved = members.iter().enumerate().filter(|(member, now)| before.get(*member) != Some(now));
         Ok(moved.map(|(member, now)| format!("replica {member} is at {now}")).collect())
+    }
+
+    fn follow_peers(&mut self) {
+        let before = std::mem::replace(&mut self.peers, self.replica.peers());
+        self.inbox.path_mtu.doubt(self.peers.difference(before));
+        self.inbox.path_mtu.retain(self.peers);
+        self.endpoint.set_removed(self.replica.config().others().difference(self.peers));
     }
 
     /// Clients in this process with this group, or a clone of it, follow the members.

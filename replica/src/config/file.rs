@@ -1,0 +1,498 @@
+//! The text form of a configuration: parsing with line numbers, validation, writing.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::ops::Range;
+use std::time::Duration;
+
+use serde::Deserialize;
+use toml::Spanned;
+
+use super::hosts::{self, LookUp};
+use super::{
+    Batching, ClusterConfig, ConfigError, Durability, HostNames, LOG_BYTES_MAX, LOG_SLOTS_DEFAULT,
+    LOG_SLOTS_MAX, LOSS_WINDOW_MS, LogLevel, MTU_DEFAULT, MTU_MAX, MemberSettings, OffloadChoice,
+    PAYLOAD_BYTES_MAX_DEFAULT, PAYLOAD_BYTES_MAX_IPV6, PAYLOAD_BYTES_MIN, QUORUM_WINDOW_DEFAULT,
+    STATE_BYTES_MIN, Timeouts, line_of, slot_bytes,
+};
+use crate::config::text::{has_invisible, invisible};
+use electrode::abi;
+
+/// The file as it is written; spans point back to the lines.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Raw {
+    group: Spanned<u32>,
+    durability: Option<Spanned<Durability>>,
+    batching: Option<Batching>,
+    read_leases: Option<bool>,
+    kernel_reads: Option<bool>,
+    follower_reads: Option<bool>,
+    leader_threads: Option<Spanned<u8>>,
+    log_slots: Option<Spanned<u32>>,
+    payload_bytes_max: Option<Spanned<u32>>,
+    mtu: Option<Spanned<u32>>,
+    quorum_window: Option<Spanned<u32>>,
+    key_file: Option<Spanned<String>>,
+    client_key_file: Option<Spanned<String>>,
+    #[serde(default)]
+    protected: bool,
+    #[serde(default)]
+    log_level: LogLevel,
+    state_bytes_max: Option<Spanned<u64>>,
+    loss_window_ms: Option<Spanned<u64>>,
+    #[serde(default)]
+    offloads: OffloadChoice,
+    timeouts: Option<Spanned<Timeouts>>,
+    replicas: Spanned<Vec<RawReplica>>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct RawReplica {
+    index: Spanned<u32>,
+    address: Spanned<String>,
+    first_address: Option<Spanned<String>>,
+    votes: Option<Spanned<bool>>,
+}
+
+impl RawReplica {
+    fn observes(&self) -> bool {
+        self.votes.as_ref().is_some_and(|votes| !votes.get_ref())
+    }
+}
+
+/// The configuration, and the member's own settings.
+pub(super) fn parse(
+    text: &str,
+    look_up: &mut LookUp<'_>,
+) -> Result<(ClusterConfig, MemberSettings), ConfigError> {
+    let raw: Raw = toml::from_str(text).map_err(|error| {
+        if let Some((line, reason)) = invisible(text) {
+            return ConfigError::Line { path: None, line, reason };
+        }
+        let reason = error.message().replace('\n', "; ");
+        ConfigError::at(text, error.span().unwrap_or(0..0), reason)
+    })?;
+    let state_bytes_max = match &raw.state_bytes_max {
+        Some(bytes) if *bytes.get_ref() < STATE_BYTES_MIN => {
+            let reason = format!("state_bytes_max = {}: must be at least {STATE_BYTES_MIN}", bytes.get_ref());
+            return Err(ConfigError::at(text, bytes.span(), reason));
+        }
+        bytes => bytes.as_ref().map(|bytes| *bytes.get_ref()),
+    };
+    let loss_window = match &raw.loss_window_ms {
+        Some(ms) if !LOSS_WINDOW_MS.contains(ms.get_ref()) => {
+            let (min, max) = LOSS_WINDOW_MS.into_inner();
+            let reason = format!("loss_window_ms = {}: must be {min} to {max} milliseconds", ms.get_ref());
+            return Err(ConfigError::at(text, ms.span(), reason));
+        }
+        ms => ms.as_ref().map(|ms| Duration::from_millis(*ms.get_ref())),
+    };
+    Ok((validate(text, raw, look_up)?, MemberSettings { state_bytes_max, loss_window }))
+}
+
+fn validate(text: &str, raw: Raw, look_up: &mut LookUp<'_>) -> Result<ClusterConfig, ConfigError> {
+    let refuse = |span: Range<usize>, reason: String| Err(ConfigError::at(text, span, reason));
+
+    if let Some(key_file) = raw.key_file.as_ref().filter(|key_file| key_file.get_ref().is_empty()) {
+        return refuse(
+            key_file.span(),
+            "key_file is empty: set it to the path of a key file, or remove the line".to_owned(),
+        );
+    }
+
+    if let Some(client_key_file) = &raw.client_key_file
+        && (client_key_file.get_ref().is_empty() || raw.key_file.is_none())
+    {
+        let reason = "client_key_file requires key_file, from which it is derived: set both";
+        return refuse(client_key_file.span(), reason.to_owned());
+    }
+
+    let mut host_names = HostNames::default();
+    let replicas = replicas(text, &raw.replicas, &mut host_names.addresses, look_up)?;
+    let first_addresses = first_addresses(text, raw.replicas.get_ref(), &mut host_names.first_addresses)?;
+    let observers = observers(text, raw.replicas.get_ref())?;
+    let ipv6 = replicas[0].is_ipv6();
+
+    let log_slots =
+        power_of_two(text, "log_slots", raw.log_slots.as_ref(), LOG_SLOTS_DEFAULT, LOG_SLOTS_MAX)?;
+    let quorum_window = power_of_two(
+        text,
+        "quorum_window",
+        raw.quorum_window.as_ref(),
+        QUORUM_WINDOW_DEFAULT.min(log_slots),
+        1 << (abi::VOTE_OP_BITS - 1),
+    )?;
+    if quorum_window > log_slots {
+        let span = raw.quorum_window.as_ref().map_or(0..0, Spanned::span);
+        return refuse(
+            span,
+            format!(
+                "quorum_window = {quorum_window} exceeds log_slots = {log_slots}: an op in flight needs a slot"
+            ),
+        );
+    }
+
+    let room = if ipv6 { PAYLOAD_BYTES_MAX_IPV6 } else { PAYLOAD_BYTES_MAX_DEFAULT };
+    let payload_bytes_max = raw.payload_bytes_max.as_ref().map_or(room, |value| *value.get_ref());
+    if !(PAYLOAD_BYTES_MIN..=room).contains(&payload_bytes_max) {
+        let span = raw.payload_bytes_max.as_ref().map_or(0..0, Spanned::span);
+        return refuse(
+            span,
+            format!(
+                "payload_bytes_max = {payload_bytes_max}: must be {PAYLOAD_BYTES_MIN} to {room}, to hold \
+                 the largest write result and fit an MTU of 1500 over IPv{}. For jumbo frames, set `mtu = \
+                 9000`",
+                if ipv6 { 6 } else { 4 }
+            ),
+        );
+    }
+    let mtu = raw.mtu.as_ref().map_or(MTU_DEFAULT, |value| *value.get_ref());
+    let mtu_span = raw.mtu.as_ref().map_or(0..0, Spanned::span);
+    if !(MTU_DEFAULT..=MTU_MAX).contains(&mtu) {
+        return refuse(
+            mtu_span,
+            format!(
+                "mtu = {mtu}: must be {MTU_DEFAULT} to {MTU_MAX}. Members detect a smaller path MTU \
+                 automatically"
+            ),
+        );
+    }
+    let log_bytes = u64::from(log_slots) * slot_bytes(room + mtu - MTU_DEFAULT);
+    if log_bytes > LOG_BYTES_MAX {
+        let (takes, most) = (log_bytes >> 20, LOG_BYTES_MAX >> 20);
+        return refuse(
+            mtu_span,
+            format!(
+                "mtu = {mtu}: {log_slots} log_slots would use {takes} MiB of kernel memory, and the limit \
+                 is {most} MiB. Use a smaller mtu"
+            ),
+        );
+    }
+    let timeouts = match &raw.timeouts {
+        None => Timeouts::default(),
+        Some(timeouts) => {
+            check_timeouts(timeouts.get_ref())
+                .map_err(|reason| ConfigError::at(text, timeouts.span(), reason))?;
+            *timeouts.get_ref()
+        }
+    };
+
+    Ok(ClusterConfig {
+        group: *raw.group.get_ref(),
+        replicas,
+        first_addresses,
+        host_names,
+        observers,
+        durability: raw.durability.map(Spanned::into_inner).unwrap_or_default(),
+        offloads: raw.offloads,
+        batching: raw.batching.unwrap_or_default(),
+        read_leases: raw.read_leases.unwrap_or(true),
+        kernel_reads: raw.kernel_reads.unwrap_or(true),
+        follower_reads: raw.follower_reads.unwrap_or(false),
+        leader_threads: leader_threads(text, raw.leader_threads.as_ref())?,
+        timeouts,
+        log_slots,
+        payload_bytes_max,
+        mtu,
+        quorum_window,
+        key_file: raw.key_file.map(|key_file| key_file.into_inner().into()),
+        client_key_file: raw.client_key_file.map(|key_file| key_file.into_inner().into()),
+        protected: raw.protected,
+        log_level: raw.log_level,
+    })
+}
+
+fn replicas(
+    text: &str,
+    raw: &Spanned<Vec<RawReplica>>,
+    names: &mut BTreeMap<usize, String>,
+    look_up: &mut LookUp<'_>,
+) -> Result<Vec<SocketAddr>, ConfigError> {
+    let list = raw.get_ref();
+    let count = list.len();
+    if !(1..=abi::MEMBERS_MAX).contains(&count) {
+        return Err(ConfigError::at(
+            text,
+            raw.span(),
+            format!("{count} replicas: a group has 1 to {} replicas", abi::MEMBERS_MAX),
+        ));
+    }
+    let found = found(text, list, names, look_up)?;
+    let mut by_index: Vec<Option<SocketAddr>> = vec![None; count];
+    let mut ipv6 = None;
+    for (replica, address) in list.iter().zip(found) {
+        let index = *replica.index.get_ref() as usize;
+        let span = replica.index.span();
+        if index >= count {
+            return Err(ConfigError::at(
+                text,
+                span,
+                format!("replica index {index}: {count} replicas have the indices 0 to {}", count - 1),
+            ));
+        }
+        if by_index[index].is_some() {
+            return Err(ConfigError::at(text, span, format!("replica index {index} is listed twice")));
+        }
+        let span = replica.address.span();
+        if by_index.contains(&Some(address)) && !address.ip().is_unspecified() {
+            return Err(ConfigError::at(text, span, format!("address {address} is listed twice")));
+        }
+        if *ipv6.get_or_insert(address.is_ipv6()) != address.is_ipv6() {
+            return Err(ConfigError::at(
+                text,
+                span,
+                format!("address {address}: replicas must be all IPv4 addresses or all IPv6 addresses"),
+            ));
+        }
+        by_index[index] = Some(address);
+    }
+    // `count` distinct indices below `count`: none is missing.
+    Ok(by_index.into_iter().flatten().collect())
+}
+
+/// How many have no vote: those with the highest indices, so that the others are numbered as if these were not there.
+fn observers(text: &str, list: &[RawReplica]) -> Result<usize, ConfigError> {
+    let observers = list.iter().filter(|replica| replica.observes()).count();
+    let voters = list.len() - observers;
+    let is_misplaced = |replica: &&RawReplica| {
+        replica.observes() && (voters == 0 || (*replica.index.get_ref() as usize) < voters)
+    };
+    let Some(replica) = list.iter().find(is_misplaced) else { return Ok(observers) };
+    let reason = "votes = false: learners must have the highest indices, and at least one replica must vote";
+    Err(ConfigError::at(text, replica.votes.as_ref().map_or(0..0, Spanned::span), reason))
+}
+
+/// Where the replicas are, in the order of the file.
+fn found(
+    text: &str,
+    list: &[RawReplica],
+    names: &mut BTreeMap<usize, String>,
+    look_up: &mut LookUp<'_>,
+) -> Result<Vec<SocketAddr>, ConfigError> {
+    let mut found = Vec::new();
+    for RawReplica { index, address, .. } in list {
+        let index = *index.get_ref() as usize;
+        let refuse = |reason| ConfigError::at(text, address.span(), format!("replica {index}: {reason}"));
+        found.push(match read(address.get_ref()).map_err(refuse)? {
+            Written::Address(address) => vec![address],
+            Written::Name(host) if names.values().any(|other| *other == host) => {
+                return Err(refuse(format!("{host} is listed twice")));
+            }
+            Written::Name(host) => {
+                let addresses = hosts::find(&host, look_up).map_err(|source| ConfigError::UnknownHost {
+                    path: None,
+                    line: line_of(text, address.span().start),
+                    host: host.clone(),
+                    source,
+                })?;
+                names.insert(index, host);
+                addresses
+            }
+        });
+    }
+    let chosen = hosts::choose(&found);
+    let is_local = chosen.iter().all(|address| address.ip().is_loopback() || address.ip().is_unspecified());
+    for (replica, address) in list.iter().zip(&chosen) {
+        let name = names.get(&(*replica.index.get_ref() as usize));
+        if let Some(name) = name.filter(|_| address.ip().is_loopback() && !is_local) {
+            let reason = format!(
+                "{name} resolves to {} on this host, which other members cannot reach: map it to the \
+                 host's network address (/etc/hosts)",
+                address.ip()
+            );
+            return Err(ConfigError::at(text, replica.address.span(), reason));
+        }
+    }
+    Ok(chosen)
+}
+
+fn first_addresses(
+    text: &str,
+    raw: &[RawReplica],
+    names: &mut BTreeMap<usize, String>,
+) -> Result<BTreeMap<usize, SocketAddr>, ConfigError> {
+    let mut addresses = BTreeMap::new();
+    for replica in raw {
+        let Some(first) = &replica.first_address else { continue };
+        let index = *replica.index.get_ref() as usize;
+        match read(first.get_ref()) {
+            Ok(Written::Address(address)) => drop(addresses.insert(index, address)),
+            Ok(Written::Name(name)) => drop(names.insert(index, name)),
+            Err(reason) => {
+                let reason = format!("replica {index}, first_address: {reason}");
+                return Err(ConfigError::at(text, first.span(), reason));
+            }
+        }
+    }
+    Ok(addresses)
+}
+
+/// What stands in the place of an address.
+enum Written {
+    Address(SocketAddr),
+    Name(String),
+}
+
+fn read(written: &str) -> Result<Written, String> {
+    if let Ok(address) = written.parse() {
+        return electrode::config::reachable(&address).map(|()| Written::Address(address));
+    }
+    if let Some(name) = hosts::read(written) {
+        return Ok(Written::Name(name));
+    }
+    if written.contains('%') {
+        return Err(format!(
+            "'{written}': specify the interface by its index from `ip link`: \"[fe80::1%2]:7100\""
+        ));
+    }
+    if has_invisible(written) {
+        return Err(format!("{written:?} contains an invisible character: retype the address"));
+    }
+    Err(format!(
+        "'{written}' is not an address and port; write \"10.0.0.1:7100\", \"[fd00::1]:7100\" or \"db1.example:7100\""
+    ))
+}
+
+fn power_of_two(
+    text: &str,
+    name: &str,
+    value: Option<&Spanned<u32>>,
+    default: u32,
+    max: u32,
+) -> Result<u32, ConfigError> {
+    let Some(value) = value else { return Ok(default) };
+    let number = *value.get_ref();
+    if !number.is_power_of_two() || !(16..=max).contains(&number) {
+        return Err(ConfigError::at(
+            text,
+            value.span(),
+            format!("{name} = {number}: must be a power of two, 16 to {max}"),
+        ));
+    }
+    Ok(number)
+}
+
+fn leader_threads(text: &str, value: Option<&Spanned<u8>>) -> Result<u8, ConfigError> {
+    let Some(value) = value else { return Ok(1) };
+    match *value.get_ref() {
+        threads @ (1 | 2) => Ok(threads),
+        other => {
+            Err(ConfigError::at(text, value.span(), format!("leader_threads = {other}: must be 1 or 2")))
+        }
+    }
+}
+
+fn check_timeouts(timeouts: &Timeouts) -> Result<(), String> {
+    let all = [
+        ("resend_timeout_ms", timeouts.resend_timeout_ms),
+        ("commit_notice_delay_ms", timeouts.commit_notice_delay_ms),
+        ("heartbeat_interval_ms", timeouts.heartbeat_interval_ms),
+        ("leader_timeout_ms", timeouts.leader_timeout_ms),
+        ("client_retry_ms", timeouts.client_retry_ms),
+        ("request_timeout_ms", timeouts.request_timeout_ms),
+    ];
+    for (name, value) in all {
+        if !(1..=600_000).contains(&value) {
+            return Err(format!("{name} = {value}: must be 1 to 600000 milliseconds"));
+        }
+    }
+    if timeouts.busy_poll_us > 10_000 {
+        return Err(format!("busy_poll_us = {}: must be 0 to 10000 microseconds", timeouts.busy_poll_us));
+    }
+    if timeouts.leader_timeout_ms < 2 * timeouts.heartbeat_interval_ms {
+        return Err(format!(
+            "leader_timeout_ms = {} is less than twice heartbeat_interval_ms = {}: one lost packet would \
+             cause a view change",
+            timeouts.leader_timeout_ms, timeouts.heartbeat_interval_ms
+        ));
+    }
+    if timeouts.leader_timeout_ms <= timeouts.resend_timeout_ms {
+        return Err(format!(
+            "leader_timeout_ms = {} is not more than resend_timeout_ms = {}: a lost packet would cause a \
+             view change before it is resent",
+            timeouts.leader_timeout_ms, timeouts.resend_timeout_ms
+        ));
+    }
+    if timeouts.client_retry_ms > timeouts.request_timeout_ms {
+        return Err(format!(
+            "client_retry_ms = {} exceeds request_timeout_ms = {}: requests would never be retried",
+            timeouts.client_retry_ms, timeouts.request_timeout_ms
+        ));
+    }
+    Ok(())
+}
+
+pub(super) fn write(config: &ClusterConfig) -> String {
+    use std::fmt::Write as _;
+    let OffloadChoice { broadcast, fast_ack, quorum } = config.offloads;
+    let Timeouts {
+        resend_timeout_ms,
+        commit_notice_delay_ms,
+        heartbeat_interval_ms,
+        leader_timeout_ms,
+        client_retry_ms,
+        request_timeout_ms,
+        busy_poll_us,
+    } = config.timeouts;
+    let batching = match config.batching {
+        Batching::One => "one",
+        Batching::Auto => "auto",
+    };
+    let named = |name: &str, path: &Option<std::path::PathBuf>| {
+        path.as_ref().map_or_else(String::new, |path| {
+            format!("{name} = {}\n", toml::Value::from(path.to_string_lossy().as_ref()))
+        })
+    };
+    let key_file = named("key_file", &config.key_file) + &named("client_key_file", &config.client_key_file);
+    // Only where it says something: earlier releases refuse a key that they do not know.
+    let read_leases = if config.read_leases { "" } else { "read_leases = false\n" };
+    let kernel_reads = if config.kernel_reads { "" } else { "kernel_reads = false\n" };
+    let follower_reads = if config.follower_reads { "follower_reads = true\n" } else { "" };
+    let threads = if config.leader_threads > 1 { "leader_threads = 2\n" } else { "" };
+    let mtu = if config.mtu == MTU_DEFAULT { String::new() } else { format!("mtu = {}\n", config.mtu) };
+    let protected = if config.protected { "protected = true\n" } else { "" };
+    let log_level =
+        if config.log_level == LogLevel::Info { String::new() } else { config.log_level.line() + "\n" };
+    let mut text = format!(
+        "# One consensus group. Members refuse packets from a member whose group, durability, log_slots,\n\
+         # payload_bytes_max or replicas differ, or if only one side has a key_file.\n\
+         group = {}\n\
+         durability = \"{}\"\n\
+         batching = \"{batching}\" # \"one\" request per Prepare, or \"auto\"\n\
+         log_slots = {} # power of two\n\
+         payload_bytes_max = {}\n\
+         quorum_window = {} # power of two\n\
+         {mtu}{read_leases}{kernel_reads}{follower_reads}{threads}{key_file}{protected}{log_level}\
+         \n\
+         [offloads]\n\
+         broadcast = {broadcast}\n\
+         fast_ack = {fast_ack}\n\
+         quorum = {quorum}\n\
+         \n\
+         [timeouts]\n\
+         resend_timeout_ms = {resend_timeout_ms}\n\
+         commit_notice_delay_ms = {commit_notice_delay_ms}\n\
+         heartbeat_interval_ms = {heartbeat_interval_ms}\n\
+         leader_timeout_ms = {leader_timeout_ms}\n\
+         client_retry_ms = {client_retry_ms}\n\
+         request_timeout_ms = {request_timeout_ms}\n\
+         busy_poll_us = {busy_poll_us}\n",
+        config.group, config.durability, config.log_slots, config.payload_bytes_max, config.quorum_window,
+    );
+    for (index, address) in config.replicas.iter().enumerate() {
+        // Writing to a String does not fail.
+        let HostNames { addresses, first_addresses } = &config.host_names;
+        let address = addresses.get(&index).cloned().unwrap_or_else(|| address.to_string());
+        let _ = write!(text, "\n[[replicas]]\nindex = {index}\naddress = \"{address}\"\n");
+        let first = config.first_addresses.get(&index).map(SocketAddr::to_string);
+        if let Some(first) = first.as_ref().or_else(|| first_addresses.get(&index)) {
+            let _ = writeln!(text, "first_address = \"{first}\" # its address when the group was created");
+        }
+        if index >= config.voters() {
+            text.push_str("votes = false\n");
+        }
+    }
+    text
+}

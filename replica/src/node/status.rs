@@ -1,0 +1,105 @@
+//! The status that a node's thread publishes to its handles.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use tokio::sync::watch;
+
+use super::driver::DriverError;
+use crate::core::Replica;
+pub use crate::core::status::RoleName as Role;
+use crate::machine::StateMachine;
+
+/// A node's status.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Status {
+    /// The member's index.
+    pub id: u8,
+    /// The member's current role.
+    pub role: Role,
+    /// The view number, which increases with each new leader.
+    #[doc(alias = "term")]
+    pub view: u64,
+    /// The leader's index, if known.
+    pub leader: Option<u8>,
+    /// Whether the group appears able to make progress: a leader is in contact with a quorum, or a follower
+    /// with its leader.
+    pub quorum: bool,
+    /// The op number of the last applied command.
+    pub applied: u64,
+    /// The group's [protocol version](crate::Membership::upgrade).
+    pub protocol_version: u8,
+    /// The error that stopped the node, if any.
+    pub stopped: Option<Arc<Stopped>>,
+}
+
+/// The error that stopped a node.
+#[derive(thiserror::Error)]
+#[non_exhaustive]
+pub enum Stopped {
+    /// The replica hit a fatal error.
+    #[error(transparent)]
+    Failed(#[from] DriverError),
+    /// The application panicked.
+    #[error("the application panicked at op {op}: {message}")]
+    Panicked {
+        /// The op being applied, or the next one to apply.
+        op: u64,
+        /// The panic message.
+        message: String,
+    },
+}
+
+/// A subscription to a node's status changes.
+#[derive(Clone, Debug)]
+pub struct Watch {
+    status: watch::Receiver<Status>,
+    applied: Arc<AtomicU64>,
+}
+
+impl Watch {
+    /// Waits until the role, view, leader, quorum contact or protocol version changes. It always delivers the latest status,
+    /// but may skip intermediate ones. Returns `None` once the node has stopped.
+    ///
+    /// # Cancel safety
+    ///
+    /// This method is cancel safe: dropping the future does not mark a change as seen.
+    pub async fn changed(&mut self) -> Option<Status> {
+        self.status.changed().await.ok()?;
+        let applied = self.applied.load(Ordering::Relaxed);
+        Some(Status { applied, ..self.status.borrow_and_update().clone() })
+    }
+
+    pub(super) fn current(&self) -> Status {
+        Status { applied: self.applied.load(Ordering::Relaxed), ..self.status.borrow().clone() }
+    }
+}
+
+pub(crate) struct StatusPublisher {
+    pub sender: watch::Sender<Status>,
+    applied: Arc<AtomicU64>,
+    /// The published view, role, quorum and version, to compare without locking the channel.
+    published: (u64, Role, bool, u8),
+}
+
+impl StatusPublisher {
+    pub fn new(id: u8) -> (Self, Watch) {
+        let published @ (view, role, quorum, protocol_version) = (0, Role::Forming, false, 1);
+        let first =
+            Status { id, role, view, leader: None, quorum, applied: 0, protocol_version, stopped: None };
+        let ((sender, status), applied) = (watch::channel(first), Arc::default());
+        (Self { sender, applied: Arc::clone(&applied), published }, Watch { status, applied })
+    }
+
+    pub fn publish(&mut self, replica: &Replica<impl StateMachine>) {
+        self.applied.store(replica.applied().0, Ordering::Relaxed);
+        let current = (replica.view().0, replica.role(), replica.has_quorum(), replica.protocol_version());
+        if std::mem::replace(&mut self.published, current) != current {
+            self.sender.send_modify(|status| {
+                (status.view, status.role, status.quorum, status.protocol_version) = current;
+                status.leader = replica.is_led().then(|| replica.leader().0);
+            });
+        }
+    }
+}
