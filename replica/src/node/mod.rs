@@ -2,6 +2,7 @@
 
 mod admin;
 mod builder;
+mod compat;
 pub mod driver;
 mod handle;
 mod key_source;
@@ -23,29 +24,10 @@ pub mod vitals;
 pub use crate::config::group::Group;
 pub use admin::Admin;
 pub use builder::Builder;
+pub use compat::{config, hatch, key_file};
 pub use driver::handover::TransferError;
 pub use handle::{Node, RawNode};
 pub use probes::{Health, Probes};
 pub use safe_to_stop::NotSafe;
 pub use settings::ReloadError;
 pub use status::{Role, Status, Stopped, Watch};
-
-/// The settings of cluster.toml.
-pub mod config {
-    pub use crate::config::*;
-}
-
-/// The key file of a group.
-pub mod key_file {
-    pub use crate::config::key_file::*;
-
-    /// Reloading the key file.
-    pub mod reload {
-        pub use crate::node::key_source::KeySource;
-    }
-}
-
-/// The released names of the [`local`] transport.
-pub mod hatch {
-    pub use super::local::{LocalClient as Place, LocalTransport as Hatch};
-}
