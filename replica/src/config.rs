@@ -25,7 +25,7 @@ pub use crate::core::batcher::Batching;
 pub use crate::storage::Durability;
 pub use electrode::config::Offloads as OffloadChoice;
 
-use self::hosts::LookUp;
+pub(crate) use self::file::timeout_fields;
 use crate::machine::ANSWER_BYTES_MAX;
 use crate::wire::message::TRAVEL_BYTES;
 
@@ -154,13 +154,6 @@ pub struct ClusterConfig {
     pub protected: bool,
     /// Which events a member writes down, where its program leaves that to this file.
     pub log_level: LogLevel,
-}
-
-/// Settings that may differ between members and that clients ignore.
-#[derive(Copy, Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct MemberSettings {
-    pub state_bytes_max: Option<u64>,
-    pub loss_window: Option<Duration>,
 }
 
 /// Valid values of `loss_window_ms`.
@@ -313,29 +306,12 @@ impl ClusterConfig {
     /// Reads and validates a file. Hosts that it names and that are not known here have no address (`0.0.0.0`): a client can do
     /// without some of them.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
-        Self::load_for_member(path, &mut hosts::or_nobody).map(|(config, _)| config)
-    }
-
-    /// [`Self::load`], and the settings that only a member uses.
-    pub(crate) fn load_for_member(
-        path: &Path,
-        look_up: &mut LookUp<'_>,
-    ) -> Result<(Self, MemberSettings), ConfigError> {
-        let bytes = read(path).map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
-        let (mut config, member) = text::decode(&bytes)
-            .map_err(|(line, reason)| ConfigError::Line { path: None, line, reason })
-            .and_then(|text| file::parse(text, look_up))
-            .map_err(|error| error.in_file(path))?;
-        if let Some(directory) = path.parent() {
-            config.key_file = config.key_file.map(|file| directory.join(file));
-            config.client_key_file = config.client_key_file.map(|file| directory.join(file));
-        }
-        Ok((config, member))
+        group::Group::load_with(path, &mut hosts::or_nobody).map(|group| group.config)
     }
 
     /// Parses and validates the text of a file. Hosts that it names are not looked up: they have no address (`0.0.0.0`).
     pub fn parse(text: &str) -> Result<Self, ConfigError> {
-        file::parse(text, &mut hosts::nobody).map(|(config, _)| config)
+        file::parse(text, &mut hosts::nobody).map(|group| group.config)
     }
 
     /// The text of a file that parses to this configuration.

@@ -1,5 +1,6 @@
 //! `paxos-demo replica`: one replica as a process.
 
+use std::io::ErrorKind;
 use std::net::{SocketAddr, TcpListener};
 use std::path::{Path, PathBuf, absolute};
 use std::sync::Arc;
@@ -284,23 +285,15 @@ fn refused(error: OpenError, dir: Option<&Path>) -> ServeError {
     match error {
         OpenError::NoDirectory(durability) => ServeError::NoDirectory(durability),
         OpenError::KeyFile(error) => error.into(),
-        OpenError::Storage(source) => match dir {
-            Some(dir) => not_allowed(dir, source),
-            None => source.into(),
+        OpenError::Storage(source) => match (dir, &source) {
+            (Some(dir), StorageError::Io { source: io, .. }) if io.kind() == ErrorKind::PermissionDenied => {
+                ServeError::Forbidden { dir: dir.to_owned(), user: privileges::current_user(), source }
+            }
+            _ => source.into(),
         },
         OpenError::Endpoint(error) => error.into(),
         OpenError::Start(error) => error.into(),
         OpenError::Driver(error) => error.into(),
         error => ServeError::Io { what: "opening the replica", source: std::io::Error::other(error) },
-    }
-}
-
-/// Says who may not, where that is what is wrong.
-fn not_allowed(dir: &Path, source: StorageError) -> ServeError {
-    match &source {
-        StorageError::Io { source: reason, .. } if reason.kind() == std::io::ErrorKind::PermissionDenied => {
-            ServeError::Forbidden { dir: dir.to_owned(), user: privileges::current_user(), source }
-        }
-        _ => ServeError::Storage(source),
     }
 }

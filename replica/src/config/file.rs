@@ -1,19 +1,20 @@
 //! The text form of a configuration: parsing with line numbers, validation, writing.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::net::SocketAddr;
-use std::ops::Range;
 use std::time::Duration;
 
 use serde::Deserialize;
 use toml::Spanned;
 
+use super::group::Group;
 use super::hosts::{self, LookUp};
 use super::{
     Batching, ClusterConfig, ConfigError, Durability, HostNames, LOG_BYTES_MAX, LOG_SLOTS_DEFAULT,
-    LOG_SLOTS_MAX, LOSS_WINDOW_MS, LogLevel, MTU_DEFAULT, MTU_MAX, MemberSettings, OffloadChoice,
-    PAYLOAD_BYTES_MAX_DEFAULT, PAYLOAD_BYTES_MAX_IPV6, PAYLOAD_BYTES_MIN, QUORUM_WINDOW_DEFAULT,
-    STATE_BYTES_MIN, Timeouts, line_of, slot_bytes,
+    LOG_SLOTS_MAX, LOSS_WINDOW_MS, LogLevel, MTU_DEFAULT, MTU_MAX, OffloadChoice, PAYLOAD_BYTES_MAX_DEFAULT,
+    PAYLOAD_BYTES_MAX_IPV6, PAYLOAD_BYTES_MIN, QUORUM_WINDOW_DEFAULT, STATE_BYTES_MIN, Timeouts, line_of,
+    slot_bytes,
 };
 use crate::config::text::{has_invisible, invisible};
 use electrode::abi;
@@ -22,8 +23,8 @@ use electrode::abi;
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Raw {
-    group: Spanned<u32>,
-    durability: Option<Spanned<Durability>>,
+    group: u32,
+    durability: Option<Durability>,
     batching: Option<Batching>,
     read_leases: Option<bool>,
     kernel_reads: Option<bool>,
@@ -62,11 +63,7 @@ impl RawReplica {
     }
 }
 
-/// The configuration, and the member's own settings.
-pub(super) fn parse(
-    text: &str,
-    look_up: &mut LookUp<'_>,
-) -> Result<(ClusterConfig, MemberSettings), ConfigError> {
+pub(super) fn parse(text: &str, look_up: &mut LookUp<'_>) -> Result<Group, ConfigError> {
     let raw: Raw = toml::from_str(text).map_err(|error| {
         if let Some((line, reason)) = invisible(text) {
             return ConfigError::Line { path: None, line, reason };
@@ -74,124 +71,107 @@ pub(super) fn parse(
         let reason = error.message().replace('\n', "; ");
         ConfigError::at(text, error.span().unwrap_or(0..0), reason)
     })?;
-    let state_bytes_max = match &raw.state_bytes_max {
-        Some(bytes) if *bytes.get_ref() < STATE_BYTES_MIN => {
-            let reason = format!("state_bytes_max = {}: must be at least {STATE_BYTES_MIN}", bytes.get_ref());
-            return Err(ConfigError::at(text, bytes.span(), reason));
-        }
-        bytes => bytes.as_ref().map(|bytes| *bytes.get_ref()),
-    };
-    let loss_window = match &raw.loss_window_ms {
-        Some(ms) if !LOSS_WINDOW_MS.contains(ms.get_ref()) => {
-            let (min, max) = LOSS_WINDOW_MS.into_inner();
-            let reason = format!("loss_window_ms = {}: must be {min} to {max} milliseconds", ms.get_ref());
-            return Err(ConfigError::at(text, ms.span(), reason));
-        }
-        ms => ms.as_ref().map(|ms| Duration::from_millis(*ms.get_ref())),
-    };
-    Ok((validate(text, raw, look_up)?, MemberSettings { state_bytes_max, loss_window }))
+    let rule = format!("at least {STATE_BYTES_MIN}");
+    let state_bytes_max =
+        number(text, "state_bytes_max", &raw.state_bytes_max, &rule, |n| n >= STATE_BYTES_MIN)?;
+    let rule = format!("{} to {} milliseconds", LOSS_WINDOW_MS.start(), LOSS_WINDOW_MS.end());
+    let ms = number(text, "loss_window_ms", &raw.loss_window_ms, &rule, |ms| LOSS_WINDOW_MS.contains(&ms))?;
+    let config = validate(text, raw, look_up)?;
+    Ok(Group { config, state_bytes_max, loss_window: ms.map(Duration::from_millis) })
+}
+
+/// An error at the line of `value`.
+fn invalid<T, V>(
+    text: &str,
+    value: Option<&Spanned<V>>,
+    reason: impl Into<String>,
+) -> Result<T, ConfigError> {
+    Err(ConfigError::at(text, value.map_or(0..0, Spanned::span), reason))
+}
+
+/// Validates an optional number. `rule` describes the valid values.
+fn number<T: Copy + Display>(
+    text: &str,
+    name: &str,
+    value: &Option<Spanned<T>>,
+    rule: &str,
+    is_valid: impl Fn(T) -> bool,
+) -> Result<Option<T>, ConfigError> {
+    match value.as_ref().map(|value| *value.get_ref()) {
+        Some(n) if !is_valid(n) => invalid(text, value.as_ref(), format!("{name} = {n}: must be {rule}")),
+        number => Ok(number),
+    }
 }
 
 fn validate(text: &str, raw: Raw, look_up: &mut LookUp<'_>) -> Result<ClusterConfig, ConfigError> {
-    let refuse = |span: Range<usize>, reason: String| Err(ConfigError::at(text, span, reason));
-
-    if let Some(key_file) = raw.key_file.as_ref().filter(|key_file| key_file.get_ref().is_empty()) {
-        return refuse(
-            key_file.span(),
-            "key_file is empty: set it to the path of a key file, or remove the line".to_owned(),
-        );
+    if raw.key_file.as_ref().is_some_and(|key_file| key_file.get_ref().is_empty()) {
+        let reason = "key_file is empty: set it to the path of a key file, or remove the line";
+        return invalid(text, raw.key_file.as_ref(), reason);
     }
-
     if let Some(client_key_file) = &raw.client_key_file
         && (client_key_file.get_ref().is_empty() || raw.key_file.is_none())
     {
         let reason = "client_key_file requires key_file, from which it is derived: set both";
-        return refuse(client_key_file.span(), reason.to_owned());
+        return invalid(text, Some(client_key_file), reason);
     }
 
     let mut host_names = HostNames::default();
     let replicas = replicas(text, &raw.replicas, &mut host_names.addresses, look_up)?;
     let first_addresses = first_addresses(text, raw.replicas.get_ref(), &mut host_names.first_addresses)?;
     let observers = observers(text, raw.replicas.get_ref())?;
-    let ipv6 = replicas[0].is_ipv6();
 
-    let log_slots =
-        power_of_two(text, "log_slots", raw.log_slots.as_ref(), LOG_SLOTS_DEFAULT, LOG_SLOTS_MAX)?;
-    let quorum_window = power_of_two(
-        text,
-        "quorum_window",
-        raw.quorum_window.as_ref(),
-        QUORUM_WINDOW_DEFAULT.min(log_slots),
-        1 << (abi::VOTE_OP_BITS - 1),
-    )?;
+    let power_of_two = |name, value, max: u32| {
+        let is_valid = |n: u32| n.is_power_of_two() && (16..=max).contains(&n);
+        number(text, name, value, &format!("a power of two, 16 to {max}"), is_valid)
+    };
+    let log_slots = power_of_two("log_slots", &raw.log_slots, LOG_SLOTS_MAX)?.unwrap_or(LOG_SLOTS_DEFAULT);
+    let quorum_window = power_of_two("quorum_window", &raw.quorum_window, 1 << (abi::VOTE_OP_BITS - 1))?
+        .unwrap_or(QUORUM_WINDOW_DEFAULT.min(log_slots));
     if quorum_window > log_slots {
-        let span = raw.quorum_window.as_ref().map_or(0..0, Spanned::span);
-        return refuse(
-            span,
-            format!(
-                "quorum_window = {quorum_window} exceeds log_slots = {log_slots}: an op in flight needs a slot"
-            ),
+        let reason = format!(
+            "quorum_window = {quorum_window} exceeds log_slots = {log_slots}: an op in flight needs a slot"
         );
+        return invalid(text, raw.quorum_window.as_ref(), reason);
     }
 
-    let room = if ipv6 { PAYLOAD_BYTES_MAX_IPV6 } else { PAYLOAD_BYTES_MAX_DEFAULT };
-    let payload_bytes_max = raw.payload_bytes_max.as_ref().map_or(room, |value| *value.get_ref());
-    if !(PAYLOAD_BYTES_MIN..=room).contains(&payload_bytes_max) {
-        let span = raw.payload_bytes_max.as_ref().map_or(0..0, Spanned::span);
-        return refuse(
-            span,
-            format!(
-                "payload_bytes_max = {payload_bytes_max}: must be {PAYLOAD_BYTES_MIN} to {room}, to hold \
-                 the largest write result and fit an MTU of 1500 over IPv{}. For jumbo frames, set `mtu = \
-                 9000`",
-                if ipv6 { 6 } else { 4 }
-            ),
-        );
-    }
-    let mtu = raw.mtu.as_ref().map_or(MTU_DEFAULT, |value| *value.get_ref());
-    let mtu_span = raw.mtu.as_ref().map_or(0..0, Spanned::span);
-    if !(MTU_DEFAULT..=MTU_MAX).contains(&mtu) {
-        return refuse(
-            mtu_span,
-            format!(
-                "mtu = {mtu}: must be {MTU_DEFAULT} to {MTU_MAX}. Members detect a smaller path MTU \
-                 automatically"
-            ),
-        );
-    }
+    let (ip, room) =
+        if replicas[0].is_ipv6() { (6, PAYLOAD_BYTES_MAX_IPV6) } else { (4, PAYLOAD_BYTES_MAX_DEFAULT) };
+    let rule = format!(
+        "{PAYLOAD_BYTES_MIN} to {room}, to hold the largest write result and fit an MTU of 1500 over \
+         IPv{ip}. For jumbo frames, set `mtu = 9000`"
+    );
+    let fits = |bytes| (PAYLOAD_BYTES_MIN..=room).contains(&bytes);
+    let payload_bytes_max =
+        number(text, "payload_bytes_max", &raw.payload_bytes_max, &rule, fits)?.unwrap_or(room);
+    let rule = format!("{MTU_DEFAULT} to {MTU_MAX}. Members detect a smaller path MTU automatically");
+    let mtu = number(text, "mtu", &raw.mtu, &rule, |mtu| (MTU_DEFAULT..=MTU_MAX).contains(&mtu))?
+        .unwrap_or(MTU_DEFAULT);
     let log_bytes = u64::from(log_slots) * slot_bytes(room + mtu - MTU_DEFAULT);
     if log_bytes > LOG_BYTES_MAX {
         let (takes, most) = (log_bytes >> 20, LOG_BYTES_MAX >> 20);
-        return refuse(
-            mtu_span,
-            format!(
-                "mtu = {mtu}: {log_slots} log_slots would use {takes} MiB of kernel memory, and the limit \
-                 is {most} MiB. Use a smaller mtu"
-            ),
+        let reason = format!(
+            "mtu = {mtu}: {log_slots} log_slots would use {takes} MiB of kernel memory, and the limit \
+             is {most} MiB. Use a smaller mtu"
         );
+        return invalid(text, raw.mtu.as_ref(), reason);
     }
-    let timeouts = match &raw.timeouts {
-        None => Timeouts::default(),
-        Some(timeouts) => {
-            check_timeouts(timeouts.get_ref())
-                .map_err(|reason| ConfigError::at(text, timeouts.span(), reason))?;
-            *timeouts.get_ref()
-        }
-    };
+    let timeouts = raw.timeouts.as_ref().map_or_else(Timeouts::default, |timeouts| *timeouts.get_ref());
+    check_timeouts(&timeouts).or_else(|reason| invalid(text, raw.timeouts.as_ref(), reason))?;
+    let leader_threads = number(text, "leader_threads", &raw.leader_threads, "1 or 2", |n| n == 1 || n == 2)?;
 
     Ok(ClusterConfig {
-        group: *raw.group.get_ref(),
+        group: raw.group,
         replicas,
         first_addresses,
         host_names,
         observers,
-        durability: raw.durability.map(Spanned::into_inner).unwrap_or_default(),
+        durability: raw.durability.unwrap_or_default(),
         offloads: raw.offloads,
         batching: raw.batching.unwrap_or_default(),
         read_leases: raw.read_leases.unwrap_or(true),
         kernel_reads: raw.kernel_reads.unwrap_or(true),
         follower_reads: raw.follower_reads.unwrap_or(false),
-        leader_threads: leader_threads(text, raw.leader_threads.as_ref())?,
+        leader_threads: leader_threads.unwrap_or(1),
         timeouts,
         log_slots,
         payload_bytes_max,
@@ -213,11 +193,8 @@ fn replicas(
     let list = raw.get_ref();
     let count = list.len();
     if !(1..=abi::MEMBERS_MAX).contains(&count) {
-        return Err(ConfigError::at(
-            text,
-            raw.span(),
-            format!("{count} replicas: a group has 1 to {} replicas", abi::MEMBERS_MAX),
-        ));
+        let reason = format!("{count} replicas: a group has 1 to {} replicas", abi::MEMBERS_MAX);
+        return Err(ConfigError::at(text, raw.span(), reason));
     }
     let found = found(text, list, names, look_up)?;
     let mut by_index: Vec<Option<SocketAddr>> = vec![None; count];
@@ -226,11 +203,9 @@ fn replicas(
         let index = *replica.index.get_ref() as usize;
         let span = replica.index.span();
         if index >= count {
-            return Err(ConfigError::at(
-                text,
-                span,
-                format!("replica index {index}: {count} replicas have the indices 0 to {}", count - 1),
-            ));
+            let reason =
+                format!("replica index {index}: {count} replicas have the indices 0 to {}", count - 1);
+            return Err(ConfigError::at(text, span, reason));
         }
         if by_index[index].is_some() {
             return Err(ConfigError::at(text, span, format!("replica index {index} is listed twice")));
@@ -240,11 +215,9 @@ fn replicas(
             return Err(ConfigError::at(text, span, format!("address {address} is listed twice")));
         }
         if *ipv6.get_or_insert(address.is_ipv6()) != address.is_ipv6() {
-            return Err(ConfigError::at(
-                text,
-                span,
-                format!("address {address}: replicas must be all IPv4 addresses or all IPv6 addresses"),
-            ));
+            let reason =
+                format!("address {address}: replicas must be all IPv4 addresses or all IPv6 addresses");
+            return Err(ConfigError::at(text, span, reason));
         }
         by_index[index] = Some(address);
     }
@@ -261,7 +234,7 @@ fn observers(text: &str, list: &[RawReplica]) -> Result<usize, ConfigError> {
     };
     let Some(replica) = list.iter().find(is_misplaced) else { return Ok(observers) };
     let reason = "votes = false: learners must have the highest indices, and at least one replica must vote";
-    Err(ConfigError::at(text, replica.votes.as_ref().map_or(0..0, Spanned::span), reason))
+    invalid(text, replica.votes.as_ref(), reason)
 }
 
 /// Where the replicas are, in the order of the file.
@@ -355,46 +328,22 @@ fn read(written: &str) -> Result<Written, String> {
     ))
 }
 
-fn power_of_two(
-    text: &str,
-    name: &str,
-    value: Option<&Spanned<u32>>,
-    default: u32,
-    max: u32,
-) -> Result<u32, ConfigError> {
-    let Some(value) = value else { return Ok(default) };
-    let number = *value.get_ref();
-    if !number.is_power_of_two() || !(16..=max).contains(&number) {
-        return Err(ConfigError::at(
-            text,
-            value.span(),
-            format!("{name} = {number}: must be a power of two, 16 to {max}"),
-        ));
-    }
-    Ok(number)
-}
-
-fn leader_threads(text: &str, value: Option<&Spanned<u8>>) -> Result<u8, ConfigError> {
-    let Some(value) = value else { return Ok(1) };
-    match *value.get_ref() {
-        threads @ (1 | 2) => Ok(threads),
-        other => {
-            Err(ConfigError::at(text, value.span(), format!("leader_threads = {other}: must be 1 or 2")))
-        }
-    }
-}
-
-fn check_timeouts(timeouts: &Timeouts) -> Result<(), String> {
-    let all = [
+/// The keys and values of `[timeouts]`.
+pub(crate) fn timeout_fields(timeouts: &Timeouts) -> [(&'static str, u64); 7] {
+    [
         ("resend_timeout_ms", timeouts.resend_timeout_ms),
         ("commit_notice_delay_ms", timeouts.commit_notice_delay_ms),
         ("heartbeat_interval_ms", timeouts.heartbeat_interval_ms),
         ("leader_timeout_ms", timeouts.leader_timeout_ms),
         ("client_retry_ms", timeouts.client_retry_ms),
         ("request_timeout_ms", timeouts.request_timeout_ms),
-    ];
-    for (name, value) in all {
-        if !(1..=600_000).contains(&value) {
+        ("busy_poll_us", timeouts.busy_poll_us),
+    ]
+}
+
+fn check_timeouts(timeouts: &Timeouts) -> Result<(), String> {
+    for (name, value) in timeout_fields(timeouts) {
+        if name.ends_with("_ms") && !(1..=600_000).contains(&value) {
             return Err(format!("{name} = {value}: must be 1 to 600000 milliseconds"));
         }
     }
@@ -427,15 +376,8 @@ fn check_timeouts(timeouts: &Timeouts) -> Result<(), String> {
 pub(super) fn write(config: &ClusterConfig) -> String {
     use std::fmt::Write as _;
     let OffloadChoice { broadcast, fast_ack, quorum } = config.offloads;
-    let Timeouts {
-        resend_timeout_ms,
-        commit_notice_delay_ms,
-        heartbeat_interval_ms,
-        leader_timeout_ms,
-        client_retry_ms,
-        request_timeout_ms,
-        busy_poll_us,
-    } = config.timeouts;
+    let timeouts =
+        timeout_fields(&config.timeouts).map(|(name, value)| format!("{name} = {value}\n")).concat();
     let batching = match config.batching {
         Batching::One => "one",
         Batching::Auto => "auto",
@@ -472,13 +414,7 @@ pub(super) fn write(config: &ClusterConfig) -> String {
          quorum = {quorum}\n\
          \n\
          [timeouts]\n\
-         resend_timeout_ms = {resend_timeout_ms}\n\
-         commit_notice_delay_ms = {commit_notice_delay_ms}\n\
-         heartbeat_interval_ms = {heartbeat_interval_ms}\n\
-         leader_timeout_ms = {leader_timeout_ms}\n\
-         client_retry_ms = {client_retry_ms}\n\
-         request_timeout_ms = {request_timeout_ms}\n\
-         busy_poll_us = {busy_poll_us}\n",
+         {timeouts}",
         config.group, config.durability, config.log_slots, config.payload_bytes_max, config.quorum_window,
     );
     for (index, address) in config.replicas.iter().enumerate() {

@@ -10,7 +10,7 @@ use std::time::Duration;
 use electrode::abi::MEMBERS_MAX;
 
 use super::hosts::{self, LookUp};
-use super::{ClusterConfig, ConfigError, MemberSettings};
+use super::{ClusterConfig, ConfigError, file, read, text};
 
 /// The configuration that a group's members and clients share. It dereferences to [`ClusterConfig`].
 ///
@@ -28,7 +28,7 @@ use super::{ClusterConfig, ConfigError, MemberSettings};
 #[doc(alias = "Cluster")]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Group {
-    config: ClusterConfig,
+    pub(super) config: ClusterConfig,
     /// Of the member that is started with it.
     pub(crate) state_bytes_max: Option<u64>,
     pub(crate) loss_window: Option<Duration>,
@@ -51,9 +51,15 @@ impl Group {
     }
 
     pub(crate) fn load_with(path: &Path, look_up: &mut LookUp<'_>) -> Result<Self, ConfigError> {
-        let (config, MemberSettings { state_bytes_max, loss_window }) =
-            ClusterConfig::load_for_member(path, look_up)?;
-        Ok(Self { config, state_bytes_max, loss_window })
+        let bytes = read(path).map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
+        let mut group = text::decode(&bytes)
+            .map_err(|(line, reason)| ConfigError::Line { path: None, line, reason })
+            .and_then(|text| file::parse(text, look_up))
+            .map_err(|error| error.in_file(path))?;
+        for file in [&mut group.config.key_file, &mut group.config.client_key_file].into_iter().flatten() {
+            *file = path.parent().unwrap_or(path).join(&file);
+        }
+        Ok(group)
     }
 
     /// Creates a group on loopback addresses, for tests and experiments in one or several processes. The

@@ -149,7 +149,8 @@ fn what_a_member_can_hold_is_its_own() {
     let path = dir.path().join("cluster.toml");
     for (text, expected) in [(GOOD.to_owned(), None), (with("4_194_304"), Some(4 << 20))] {
         std::fs::write(&path, text).unwrap();
-        let (config, member) = ClusterConfig::load_for_member(&path, &mut hosts::system).unwrap();
+        let member = group::Group::load(&path).unwrap();
+        let config = member.config;
         assert_eq!((config, member.state_bytes_max), (three(), expected));
     }
 }
@@ -158,7 +159,7 @@ fn what_a_member_can_hold_is_its_own() {
 fn the_loss_window_is_validated() {
     let with = |ms: u64| GOOD.replace("group = 7", &format!("group = 7\nloss_window_ms = {ms}"));
     refused(&with(9), 3, "must be 10 to 600000");
-    let (_, member) = file::parse(&with(200), &mut hosts::nobody).unwrap();
+    let member = file::parse(&with(200), &mut hosts::nobody).unwrap();
     assert_eq!(member.loss_window, Some(Duration::from_millis(200)));
 }
 
@@ -357,7 +358,7 @@ fn hosts_are_named_and_keep_their_place_wherever_they_are() {
             "db2.example" => Ok(vec![ip]),
             _ => Err(io::ErrorKind::NotFound.into()),
         })
-        .map(|(config, _)| config)
+        .map(|group| group.config)
     };
     let (here, there) = (parse(&named, "10.0.0.3").unwrap(), parse(&named, "10.0.0.7").unwrap());
     assert_eq!(

@@ -1,5 +1,6 @@
 //! A member reads its cluster.toml again, without a pause: new members, addresses of others, timeouts, batching, memory, log level.
 
+use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -11,7 +12,7 @@ use electrode::types::ReplicaId;
 use super::names::Names;
 use crate::config::group::Group;
 use crate::config::key_file::KeyFileError;
-use crate::config::{Batching, ClusterConfig, ConfigError, Durability, LogLevel, Timeouts};
+use crate::config::{Batching, ClusterConfig, ConfigError, Durability, LogLevel, Timeouts, timeout_fields};
 
 /// Has the member look for the others there, and says who has moved.
 type Locate<'a> = dyn FnMut(Vec<SocketAddr>) -> electrode::Result<Vec<String>> + 'a;
@@ -238,20 +239,14 @@ fn check(old: &ClusterConfig, new: &ClusterConfig, me: ReplicaId) -> Result<(), 
 
 /// Those that differ, as the file has them.
 fn other_timeouts(old: &Timeouts, new: &Timeouts) -> Vec<String> {
-    let fields = |timeouts: &Timeouts| match serde_json::to_value(timeouts) {
-        Ok(serde_json::Value::Object(fields)) => fields,
-        _ => unreachable!("a struct of numbers"),
+    let describe = |(name, value)| match name {
+        "client_retry_ms" | "request_timeout_ms" => {
+            format!("{name} = {value} (applies to clients and this process at their next start)")
+        }
+        _ => format!("{name} = {value}"),
     };
-    let old = fields(old);
-    let differs = |(name, value): &(String, serde_json::Value)| old.get(name) != Some(value);
-    let said = |(name, value): (String, _)| {
-        let of_clients = matches!(&*name, "client_retry_ms" | "request_timeout_ms");
-        format!(
-            "{name} = {value}{}",
-            if of_clients { " (applies to clients and this process at their next start)" } else { "" }
-        )
-    };
-    fields(new).into_iter().filter(differs).map(said).collect()
+    let [old, new] = [old, new].map(timeout_fields).map(BTreeSet::from);
+    new.difference(&old).copied().map(describe).collect()
 }
 
 #[cfg(test)]
