@@ -210,7 +210,7 @@ fn a_lost_directory_is_replaced() {
         let mut refused = ByHand::start(data, 2, &[]);
         wait_for("its end", || refused.has_ended().then_some(()));
         let said = std::fs::read_to_string(data.join("said-2")).unwrap();
-        assert!(said.contains("start it once with --replace"), "{said}");
+        assert!(said.contains("start it once as a replacement") && said.contains("--replace"), "{said}");
 
         if is_durable {
             cluster.kill(0).unwrap();

@@ -1,9 +1,12 @@
 //! How members begin, end and come back.
 
-use electrode_replica::node::config::Durability;
-use electrode_replica::{Group, Node, OpenError, Role, Stopped};
+use std::time::{Duration, Instant};
 
-use super::{Visits, start, wait_until};
+use electrode_replica::client::session::Session;
+use electrode_replica::node::config::Durability;
+use electrode_replica::{Group, Node, OpenError, RawNode, Role, Stopped, Typed, Verb};
+
+use super::{PATIENCE, Visits, start, wait_until};
 
 #[test]
 fn a_panic_of_the_application_ends_that_member_and_nobody_else() {
@@ -77,6 +80,7 @@ fn what_cannot_start_says_why() {
     let empty = tempfile::tempdir().unwrap();
     let lost = builder(0).data_dir(empty.path()).start().unwrap_err();
     assert!(matches!(lost, OpenError::Storage(_)), "{lost}");
+    assert!(!lost.to_string().contains("--"), "the library names no flag: {lost}");
     let mut on_disk = group.clone();
     on_disk.durability = Durability::Disk;
     let nowhere = Node::<Visits>::builder(on_disk, 0).start().unwrap_err();
@@ -84,4 +88,23 @@ fn what_cannot_start_says_why() {
     let _one = builder(1).start().unwrap();
     assert!(matches!(builder(1).start(), Err(OpenError::Endpoint(_))), "two members at one address");
     assert!(Group::loopback(0).is_err() && Group::loopback(33).is_err());
+}
+
+/// The command panics only on this thread, so the panic also shows that the driver ran inline.
+#[test]
+fn a_panic_in_an_inline_turn_stops_the_node_and_not_the_client() {
+    let node = RawNode::builder(Group::loopback(1).unwrap(), 0, || Typed(Visits::default())).start().unwrap();
+    let command = Typed::<Visits>::encode_command(&std::thread::current().name().unwrap().into()).unwrap();
+    let (transport, group) = node.local_transport();
+    let (mut client, since) = (transport.place(), Instant::now());
+    while node.status().stopped.is_none() {
+        assert!(since.elapsed() < PATIENCE, "the driver never ran inline");
+        let mut session = Session::<()>::new(0);
+        session.begin_as(&group, Verb::Write, &command, Instant::now());
+        session.packets().for_each(|packet| client.send(packet));
+        transport.ring();
+        std::thread::sleep(Duration::from_millis(5));
+    }
+    let stopped = node.join().wait().unwrap_err();
+    assert!(matches!(&*stopped, Stopped::Panicked { message, .. } if message.contains("a visit to")));
 }

@@ -148,6 +148,16 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_warning_carries_the_hint_for_its_remedy() {
+        let (mut events, (sender, notices)) = (Events::default(), std::sync::mpsc::channel());
+        events.operator = Some(Box::new(move |notice| sender.send(notice.to_string()).unwrap()));
+        events.hints = Some(|remedy| (remedy == Remedy::Recover).then_some("run it"));
+        events.advise(About::default(), Remedy::Recover, "a");
+        events.advise(About::default(), Remedy::Bootstrap, "b");
+        assert_eq!(notices.try_iter().collect::<Vec<_>>(), ["warning: a (run it)", "warning: b"]);
+    }
+
+    #[test]
     fn what_is_repeated_is_counted() {
         let (mut events, begin) = (Events::default(), Instant::now());
         assert_eq!(events.is_due("a", begin), Some(0));
