@@ -129,7 +129,7 @@ fn a_change_of_keys_in_three_steps() {
         assert!(error.contains(words), "{error}");
         assert_eq!(std::fs::read(&path).unwrap(), before);
     };
-    refused(Step::New, "key add");
+    refused(Step::New, "already exists");
     refused(Step::Send(2), "no key 2");
     refused(Step::Drop(1), "switch to another key first");
     assert_eq!(take(&path, Step::Add).unwrap(), ids(1, &[1, 2]));
