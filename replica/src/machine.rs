@@ -98,7 +98,7 @@ pub trait StateMachine: Send + 'static {
     }
 
     /// Returns whether this write is version-gated, because members at version 0.1.0 do not know it. The
-    /// leader logs it only once [no such member can participate](crate::core::CHANGEABLE). For services that
+    /// leader logs it only once no such member can participate. For services that
     /// are released together with this crate.
     #[doc(hidden)]
     fn is_recent(&self, _command: &[u8]) -> bool {
