@@ -1,0 +1,97 @@
+"""Loads the JSON reports of a benchmark series and computes statistics over their runs."""
+
+from __future__ import annotations
+
+import json
+import statistics
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+Json = dict[str, Any]
+
+THROUGHPUT = "throughput_rps"
+MIN_PAIRS = 5
+
+
+class ReportError(Exception):
+    """The tables cannot be generated from these reports."""
+
+
+@dataclass(frozen=True)
+class Runs:
+    """A selection of one step's runs."""
+
+    step: str
+    runs: list[Json]
+
+    def where(self, **fields: object) -> Runs:
+        """Selects the runs with these values. `None` matches an absent field."""
+        runs = [run for run in self.runs if all(run.get(key) == value for key, value in fields.items())]
+        if not runs:
+            raise ReportError(f"{self.step}.json has no run with {fields}")
+        return Runs(self.step, runs)
+
+    def group_by(self, *keys: str) -> list[tuple[tuple[Any, ...], Runs]]:
+        """Groups the runs by the values of `keys`, in order of first appearance."""
+        groups = dict.fromkeys(tuple(run[key] for key in keys) for run in self.runs)
+        return [(values, self.where(**dict(zip(keys, values)))) for values in groups]
+
+    def samples(self, metric: str) -> dict[int, float]:
+        """Maps each repetition to its value of `metric`, a path such as `latency_us.p50`."""
+        samples: dict[int, float] = {}
+        for run in self.runs:
+            if run["repeat"] in samples:
+                raise ReportError(f"{self.step}.json varies a setting that its table does not show")
+            value: Any = run
+            for key in metric.split("."):
+                value = value[key]
+            samples[run["repeat"]] = value
+        return samples
+
+    def median(self, metric: str) -> float:
+        return statistics.median(self.samples(metric).values())
+
+    def ratio_quartiles(self, baseline: Runs, metric: str) -> list[float]:
+        """The three quartiles of self / baseline, over pairs of runs from the same repetition."""
+        ours, theirs = self.samples(metric), baseline.samples(metric)
+        if 0 in theirs.values():
+            raise ReportError(f"{self.step}.json has a baseline run whose {metric} is zero")
+        ratios = [ours[repeat] / theirs[repeat] for repeat in ours.keys() & theirs.keys()]
+        if len(ratios) < MIN_PAIRS:
+            raise ReportError(f"a ratio needs {MIN_PAIRS} pairs of runs, but {self.step}.json has {len(ratios)}")
+        return statistics.quantiles(ratios, method="inclusive")
+
+
+class Series:
+    """The reports in one directory. `steps.tsv` lists each step's name, commit and command."""
+
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
+        self.commands: dict[str, str] = {}
+        steps_by_commit: dict[str, list[str]] = {}
+        for line in (directory / "steps.tsv").read_text().splitlines():
+            if line.count("\t") != 2:
+                raise ReportError(f"steps.tsv: expected a name, a commit and a command, but found {line!r}")
+            step, commit, command = line.split("\t")
+            self.commands[step] = command
+            steps_by_commit.setdefault(commit, []).append(step)
+        if len(steps_by_commit) != 1:
+            raise ReportError(f"all reports must be from one commit, but steps.tsv lists {steps_by_commit}")
+        (self.commit,) = steps_by_commit
+
+    def report(self, step: str) -> Json:
+        if step not in self.commands:
+            raise ReportError(f"step {step} is missing; run scripts/bench --out bench/results --only {step}")
+        try:
+            report: Json = json.loads((self.directory / f"{step}.json").read_text())
+        except json.JSONDecodeError as error:
+            raise ReportError(f"{step}.json: {error}") from error
+        if "host" in report and report["host"]["commit"] != self.commit:
+            raise ReportError(f"{step}.json is from commit {report['host']['commit']}, not {self.commit}")
+        if any(run.get("errors") for run in report.get("runs", [report])):
+            raise ReportError(f"{step}.json records wrong or missing responses")
+        return report
+
+    def runs(self, step: str) -> Runs:
+        return Runs(step, self.report(step)["runs"])

@@ -1,0 +1,208 @@
+"""Defines the Markdown tables of a benchmark series. Each table function yields its header, then its rows."""
+
+from collections.abc import Callable, Iterator
+
+from reports import THROUGHPUT, ReportError, Runs, Series
+
+Rows = Iterator[list[object]]
+
+P50, P99, CPU = "latency_us.p50", "latency_us.p99", "cpu_us_per_request"
+# The same threshold as KEEPS_UP in paxos-demo/src/lab/bench/plot.rs.
+SATURATED_BELOW = 0.98
+
+
+def number(value: float) -> str:
+    """Rounds to three significant digits and at most two decimals."""
+    rounded = float(f"{value:.3g}")
+    decimals = 0 if rounded >= 100 else 1 if rounded >= 10 else 2
+    return f"{rounded:,.{decimals}f}"
+
+
+def median(runs: Runs, metric: str = THROUGHPUT) -> str:
+    return number(runs.median(metric))
+
+
+def ratio(runs: Runs, baseline: Runs, metric: str = THROUGHPUT) -> str:
+    low, middle, high = map(number, runs.ratio_quartiles(baseline, metric))
+    return f"x{middle} ({low}-{high})"
+
+
+def udp_and_ebpf(runs: Runs) -> tuple[Runs, Runs]:
+    return runs.where(backend="udp"), runs.where(backend="ebpf")
+
+
+COMPARISON = ["UDP, requests/s", "eBPF, requests/s", "eBPF / UDP"]
+
+
+def comparison(baseline: Runs, runs: Runs) -> list[str]:
+    return [median(baseline), median(runs), ratio(runs, baseline)]
+
+
+def build(series: Series) -> Rows:
+    host = series.report("replicas")["host"]
+    yield ["commit", "Linux", "CPUs"]
+    yield [f"`{series.commit}`", host["kernel"], host["cpus"]]
+
+
+def headline(series: Series) -> Rows:
+    yield ["durability", "load", "kernel UDP", "eBPF", "ratio"]
+    for step, durability, clients, batch in [
+        ("replicas", "memory", 16, 1),
+        ("auto", "memory", 64, "auto"),
+        ("disk", "disk", 64, "auto"),
+    ]:
+        udp, ebpf = udp_and_ebpf(series.runs(step).where(replicas=5, durability=durability, clients=clients, batch=batch))
+        load = f"{clients} clients, {'unbatched' if batch == 1 else 'batched'}"
+        yield [f"`{durability}`", load, median(udp), median(ebpf), f"x{ebpf.ratio_quartiles(udp, THROUGHPUT)[1]:.1f}"]
+
+
+def backend_settings(series: Series) -> Iterator[tuple[tuple[object, ...], Runs]]:
+    for step in ["replicas", "latency", "auto"]:
+        yield from series.runs(step).group_by("replicas", "clients", "batch")
+
+
+def backends(series: Series) -> Rows:
+    yield ["replicas", "clients", "batch", *COMPARISON]
+    for setting, runs in backend_settings(series):
+        yield [*setting, *comparison(*udp_and_ebpf(runs))]
+
+
+def costs(series: Series) -> Rows:
+    yield ["replicas", "clients", "batch", "p50, us", "p99, us", "CPU, us", "leader syscalls", "follower syscalls"]
+    metrics = [P50, P99, CPU, "leader_syscalls_per_request", "follower_syscalls_per_request"]
+    for setting, runs in backend_settings(series):
+        udp, ebpf = udp_and_ebpf(runs)
+        yield [*setting, *(f"{median(udp, metric)} → {median(ebpf, metric)}" for metric in metrics)]
+
+
+def offloads(series: Series) -> Rows:
+    yield ["offload", "eBPF / UDP"]
+    udp, ebpf = udp_and_ebpf(series.runs("offloads"))
+    for offload, label in [("broadcast", "broadcast"), ("fast_ack", "fast acknowledgement"), ("quorum", "wait-on-quorum")]:
+        yield [label, ratio(ebpf.where(offloads=[offload]), udp)]
+
+
+def baselines(series: Series) -> Rows:
+    yield ["baseline", "requests/s", "eBPF / baseline"]
+    runs = series.runs("baselines")
+    for backend, label in [("udp-sendto", "one `sendto` per peer"), ("udp-multicast", "UDP multicast")]:
+        baseline = runs.where(backend=backend)
+        yield [label, median(baseline), ratio(runs.where(backend="ebpf"), baseline)]
+
+
+def payload(series: Series) -> Rows:
+    yield ["value, bytes", *COMPARISON]
+    for setting, runs in series.runs("payload").group_by("payload_bytes"):
+        yield [*setting, *comparison(*udp_and_ebpf(runs))]
+
+
+def rate(series: Series) -> Rows:
+    yield ["offered requests/s", "UDP p50, us", "UDP p99, us", "eBPF p50, us", "eBPF p99, us"]
+    for (offered,), runs in series.runs("rate").group_by("rate_rps"):
+        row: list[object] = [f"{offered:,}"]
+        for backend in udp_and_ebpf(runs):
+            saturated = backend.median(THROUGHPUT) < SATURATED_BELOW * offered
+            row += ["saturated" if saturated else median(backend, metric) for metric in (P50, P99)]
+        yield row
+
+
+def options(series: Series) -> Rows:
+    yield ["option", "backend", "throughput", "CPU"]
+    keys, threads = series.runs("promises"), series.runs("threads")
+    for label, enabled, disabled in [
+        ("authentication keys", keys.where(authentication=True), keys.where(authentication=False)),
+        ("`leader_threads = 2`", threads.where(two_threads=True), threads.where(two_threads=None)),
+    ]:
+        for backend, runs, baseline in zip(["UDP", "eBPF"], udp_and_ebpf(enabled), udp_and_ebpf(disabled)):
+            yield [label, backend, ratio(runs, baseline), ratio(runs, baseline, CPU)]
+
+
+def process(series: Series) -> Rows:
+    yield ["clients", "`memory`, requests/s", "`process`, requests/s", "`process` / `memory`", "p99, `process` / `memory`"]
+    for setting, runs in series.runs("process").group_by("clients"):
+        memory, logged = runs.where(durability="memory"), runs.where(durability="process")
+        yield [*setting, *comparison(memory, logged), ratio(logged, memory, P99)]
+
+
+def disk(series: Series) -> Rows:
+    yield ["clients", *COMPARISON, "`disk` / `memory`, UDP", "`disk` / `memory`, eBPF"]
+    for setting, runs in series.runs("disk").group_by("clients"):
+        memory, synced = udp_and_ebpf(runs.where(durability="memory")), udp_and_ebpf(runs.where(durability="disk"))
+        yield [*setting, *comparison(*synced), *map(ratio, synced, memory)]
+
+
+def reads(series: Series) -> Rows:
+    yield ["clients", "reads, %", "ReadIndex, requests/s", "cache, requests/s", "cache / ReadIndex"]
+    for setting, runs in series.runs("reads").group_by("clients", "reads"):
+        yield [*setting, *comparison(runs.where(no_leases=True), runs.where(no_leases=None))]
+
+
+def failover(series: Series) -> Rows:
+    yield ["event", "p50, ms", "p90, ms", "maximum, ms"]
+    for label, step, field in [
+        ("leader crash", "failover", "group_ms"),
+        ("leader crash, as seen by a retrying client", "failover", "client_ms"),
+        ("planned stop under load", "transfer", "group_ms"),
+        ("longest gap under the same load without a stop", "transfer", "undisturbed_ms"),
+    ]:
+        gaps = series.report(step)[field]
+        yield [label, *(f"{gaps[key]:.1f}" for key in ("p50", "p90", "max"))]
+
+
+def omnipaxos(series: Series) -> Rows:
+    yield ["clients", "OmniPaxos, requests/s", "Electrode / OmniPaxos", "offloaded / OmniPaxos"]
+    for setting, runs in series.runs("omnipaxos").group_by("clients"):
+        baseline = runs.where(system="omnipaxos")
+        yield [*setting, median(baseline), *(ratio(runs.where(system=name), baseline) for name in ("ebpf", "omnipaxos-ebpf"))]
+
+
+def etcd(series: Series) -> Rows:
+    yield ["clients", "etcd, requests/s", "Electrode / etcd"]
+    for setting, runs in series.runs("etcd").group_by("clients"):
+        baseline = runs.where(system="etcd")
+        yield [*setting, median(baseline), ratio(runs.where(system="ebpf"), baseline)]
+
+
+def redis(series: Series) -> Rows:
+    yield ["connections", "pipeline depth", "command", "Redis, requests/s", "Electrode, requests/s", "Electrode / Redis"]
+    for setting, runs in series.runs("redis").group_by("clients", "depth", "command"):
+        yield [*setting, *comparison(runs.where(system="redis"), runs.where(system="mtu-1500"))]
+
+
+# Marker name: the table, if there is one, and the steps whose commands follow it.
+TABLES: dict[str, tuple[Callable[[Series], Rows] | None, list[str]]] = {
+    "build": (build, []),
+    "headline": (headline, []),
+    "backends": (backends, ["replicas", "latency", "auto"]),
+    "costs": (costs, []),
+    "curves": (None, ["curves"]),
+    "offloads": (offloads, ["offloads"]),
+    "baselines": (baselines, ["baselines"]),
+    "payload": (payload, ["payload"]),
+    "rate": (rate, ["rate"]),
+    "options": (options, ["promises", "threads"]),
+    "process": (process, ["process"]),
+    "disk": (disk, ["disk"]),
+    "reads": (reads, ["reads"]),
+    "failover": (failover, ["failover", "transfer"]),
+    "omnipaxos": (omnipaxos, ["omnipaxos"]),
+    "etcd": (etcd, ["etcd"]),
+    "redis": (redis, ["redis"]),
+}
+
+
+def render(name: str, series: Series) -> str:
+    """The Markdown between the markers of table `name`."""
+    table, steps = TABLES[name]
+    blocks = []
+    try:
+        if table:
+            header, *rows = table(series)
+            lines = ["| " + " | ".join(map(str, row)) + " |\n" for row in [header, *rows]]
+            lines.insert(1, "|---" * len(header) + "|\n")
+            blocks.append("".join(lines))
+        if steps:
+            blocks.append("```sh\n" + "".join(f"{series.commands[step]}  # {step}\n" for step in steps) + "```\n")
+    except KeyError as error:
+        raise ReportError(f"table {name}: the reports lack {error}") from error
+    return "\n".join(blocks)
