@@ -45,15 +45,15 @@ def build(series: Series) -> Rows:
 
 
 def headline(series: Series) -> Rows:
-    yield ["durability", "load", "kernel UDP", "eBPF", "ratio"]
+    yield ["durability", "load", "kernel UDP", "eBPF", "ratio (quartiles)"]
     for step, durability, clients, batch in [
         ("replicas", "memory", 16, 1),
         ("auto", "memory", 64, "auto"),
-        ("disk", "disk", 64, "auto"),
+        ("disk", "disk", 16, "auto"),
     ]:
         udp, ebpf = udp_and_ebpf(series.runs(step).where(replicas=5, durability=durability, clients=clients, batch=batch))
         load = f"{clients} clients, {'unbatched' if batch == 1 else 'batched'}"
-        yield [f"`{durability}`", load, median(udp), median(ebpf), f"x{ebpf.ratio_quartiles(udp, THROUGHPUT)[1]:.1f}"]
+        yield [f"`{durability}`", load, *comparison(udp, ebpf)]
 
 
 def backend_settings(series: Series) -> Iterator[tuple[tuple[object, ...], Runs]]:
