@@ -59,7 +59,7 @@ pub(crate) fn xdp(program: BorrowedFd<'_>, ifindex: u32, generic: bool) -> Resul
         Some(libc::EBUSY | libc::EEXIST) => Error::Kernel {
             what: "attach to XDP".into(),
             reason: "another XDP program is already attached to this interface".into(),
-            hint: "use --hook tc, which can share the interface".into(),
+            hint: "use the hook `tc`, which can share the interface".into(),
         },
         _ => failed(if generic { "attach to generic XDP" } else { "attach to native XDP" }, &e),
     })
@@ -68,7 +68,7 @@ pub(crate) fn xdp(program: BorrowedFd<'_>, ifindex: u32, generic: bool) -> Resul
 fn failed(what: &str, error: &std::io::Error) -> Error {
     let hint = match error.raw_os_error() {
         Some(libc::EPERM) => "attaching needs CAP_NET_ADMIN and CAP_BPF: run as root",
-        Some(libc::EOPNOTSUPP) => "the driver does not support this hook: use --hook tc",
+        Some(libc::EOPNOTSUPP) => "the driver does not support this hook: use the hook `tc`",
         _ => "`elecctl doctor` shows what this interface supports",
     };
     Error::Kernel { what: what.into(), reason: error.to_string(), hint: hint.into() }

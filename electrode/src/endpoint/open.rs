@@ -279,7 +279,7 @@ fn ebpf(
     if let Some(local) = peers.find(|peer| is_local(config.addr(), *peer)) {
         return Err(unavailable(
             format!("member {local} is on this host, and local traffic bypasses the eBPF hooks"),
-            "put members in separate network namespaces (as `paxos-demo cluster` does), or use backend udp",
+            "put members in separate network namespaces, or use backend udp",
         ));
     }
     if !interface.ethernet {

@@ -85,7 +85,9 @@ fn choose_hook(interface: &Interface, native_xdp: Option<bool>) -> (&'static str
         return ("tc", format!("the XDP hook is in use by program {}", taken.id));
     }
     match native_xdp {
-        Some(true) => ("tc", "the default; `--hook xdp` selects native XDP, which can reset the NIC".into()),
+        Some(true) => {
+            ("tc", "the default; the hook `xdp` selects native XDP, which can reset the NIC".into())
+        }
         Some(false) => ("tc", "its driver has no native XDP".into()),
         None => ("tc", "the default; this kernel does not report native XDP support".into()),
     }

@@ -339,7 +339,7 @@ fn an_xdp_program_of_somebody_else_is_left_alone() {
         assert!(attached().contains(&id));
         for hook in [Hook::Xdp, Hook::XdpGeneric] {
             let error = open_with_hook(&fabric, hook).err().expect("the hook is taken").to_string();
-            assert!(error.contains("another XDP program") && error.contains("--hook tc"), "{error}");
+            assert!(error.contains("another XDP program") && error.contains("hook `tc`"), "{error}");
             assert!(attached().contains(&id), "{place:?} was taken off");
         }
         // The failed attempts hold nothing back: neither the port nor a hook.

@@ -333,8 +333,8 @@ impl Report {
 
     /// What [`Report::to_json`] wrote, or what is wrong with it.
     pub fn from_json(text: &str) -> Result<Self, String> {
-        let report: Self =
-            serde_json::from_str(text).map_err(|e| format!("not a `bench --json` report: {e}"))?;
+        let report: Self = serde_json::from_str(text)
+            .map_err(|e| format!("not a `bench --json` or `load --json` report: {e}"))?;
         match report.schema {
             SCHEMA => Ok(report),
             other => Err(format!("the report has schema {other}; this program supports {SCHEMA}")),

@@ -73,7 +73,7 @@ impl World {
     pub(super) fn hear(&mut self, node: usize, notice: Notice<'_>) {
         let file = &mut self.nodes[node].file;
         if *file == File::AsAtFirst
-            && matches!(notice, Notice::Warning(text) if text.contains("give it the cluster.toml"))
+            && matches!(notice, Notice::Warning(text) if text.contains("give it an up-to-date cluster.toml"))
         {
             *file = File::Doubted;
         }

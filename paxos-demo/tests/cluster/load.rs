@@ -138,7 +138,7 @@ fn what_cannot_be_is_said_and_what_to_try() {
     assert!(missing.contains("cannot read no.json"), "{missing}");
     let toml = cluster.config_path();
     let text = said(&cluster, &format!("--join {}", toml.display()), 1);
-    assert!(text.contains("cluster.toml: not a `load --json` report"), "{text}");
+    assert!(text.contains("cluster.toml: not a `bench --json` or `load --json` report"), "{text}");
     cluster.kill(0).unwrap();
     let text = said(&cluster, "", 1);
     assert!(text.contains("no replica of") && text.contains("Check that the group is running"), "{text}");

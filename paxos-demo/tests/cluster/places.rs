@@ -124,7 +124,7 @@ fn a_whole_group_moves_while_it_serves() {
     for (wrong, said) in [
         (format!("move 1 {}", site.address(2)), "the address of replica 2"),
         (format!("move 3 {}", site.address(3)), "there is no replica 3"),
-        (format!("add 4 {}", site.address(3)), "add a new member as replica 3"),
+        (format!("add 4 {}", site.address(3)), "the next free ID is 3"),
         (format!("add 1 {}", site.address(3)), "member move"),
         ("add 3 [fd76::9]:7100".into(), "same family and scope"),
     ] {

@@ -130,7 +130,7 @@ impl<M: StateMachine> Driver<M> {
         let plants = config.plants;
         let mut inbox = Inbox::default();
         inbox.events.replica = me.0;
-        inbox.path_mtu.doubt(config.others());
+        inbox.path_mtu.doubt(replica.peers());
         Ok(Self {
             listed: endpoint.members().to_vec(),
             clients: Vec::new(),
@@ -138,7 +138,7 @@ impl<M: StateMachine> Driver<M> {
             endpoint,
             incarnation,
             plants,
-            peers: config.others(),
+            peers: replica.peers(),
             log_slots: log_slots.into(),
             replica,
             quiet: 0,

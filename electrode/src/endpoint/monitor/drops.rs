@@ -13,7 +13,7 @@ const CAUSES: [(Verdict, &str); 2] = [
     (
         Verdict::DropAckFailed,
         "the kernel program keeps failing to build acknowledgements (drop_ack_failed). Check for memory pressure, and use \
-         `--hook tc` instead of XDP",
+         the hook `tc` instead of XDP",
     ),
 ];
 

@@ -103,7 +103,7 @@ impl Site {
 
     /// Waits until the group asks for the operator, and recovers it.
     pub fn recover(&self) -> String {
-        self.await_log(1, "`paxos-demo recover` resumes from the best log");
+        self.await_log(1, "(use `paxos-demo recover`)");
         self.succeed(0, &["recover", "--timeout-s", "60"])
     }
 

@@ -22,6 +22,7 @@ use crate::wire::recovery::{self, Datagram};
 const STATUS_MAX: usize = 4;
 /// Warnings of one kind are printed once in so many nanoseconds.
 const WARN_EVERY_NS: u64 = 1_000_000_000;
+/// The simulator plays the operator, and matches the advice in this text.
 const MOVED_AWAY: &str = "members were added or moved without this replica's knowledge. It learns their addresses from any \
      member that it knows; if none of those is running, give it an up-to-date cluster.toml from another host";
 
