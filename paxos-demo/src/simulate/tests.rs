@@ -19,18 +19,18 @@ fn clean_seeds() -> u64 {
 /// Seeds within which each planted bug has to be noticed. Most are within ten; P2 shows in one of a thousand.
 const PLANT_SEEDS: u64 = 5000;
 
-/// The first seed that exposes each planted bug. The default tier starts its search there, and the full tier at 0.
+/// A seed that exposes each planted bug. The default tier starts its search there, and the full tier at 0.
 /// A protocol change can move these seeds, which only makes the search longer; the test prints the seeds that it found.
 #[rustfmt::skip]
 const RECORDED_SEEDS: &[(Plant, u64)] = {
     use Plant::*;
     &[
-        (A1, 0), (A2, 1), (A3, 1), (A4, 0), (A5, 0), (A6, 6), (A7, 6), (A8, 177), (A9, 4),
-        (A11, 2), (A17, 0), (B1, 0), (B2, 0), (B3, 3), (B4, 2), (P1, 0), (P2, 930), (P3, 0),
-        (P4, 0), (P5, 0), (P6, 83), (P7, 0), (P8, 213), (P9, 0), (P10, 1), (P11, 1), (P12, 28),
-        (P13, 54), (P14, 9), (P15, 203), (P16, 49), (P17, 6), (P18, 161), (P19, 163), (P20, 0), (P21, 26),
-        (P22, 3), (P23, 59), (P24, 2), (P25, 19), (P26, 307), (P27, 9), (P28, 36), (K1, 44), (K2, 17),
-        (T1, 23), (T2, 15),
+        (A1, 0), (A2, 1), (A3, 1), (A4, 0), (A5, 0), (A6, 6), (A7, 6), (A8, 326), (A9, 5),
+        (A11, 5), (A17, 0), (B1, 0), (B2, 9), (B3, 3), (B4, 4), (P1, 0), (P2, 1145), (P3, 0),
+        (P4, 8), (P5, 0), (P6, 167), (P7, 0), (P8, 289), (P9, 0), (P10, 1), (P11, 2), (P12, 36),
+        (P13, 177), (P14, 25), (P15, 373), (P16, 100), (P17, 9), (P18, 201), (P19, 488), (P20, 0), (P21, 26),
+        (P22, 6), (P23, 59), (P24, 26), (P25, 19), (P26, 599), (P27, 9), (P28, 36), (K1, 49), (K2, 49),
+        (T1, 31), (T2, 15),
     ]
 };
 
