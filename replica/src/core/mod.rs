@@ -53,7 +53,7 @@ mod trail;
 mod transfer;
 mod view_change;
 
-pub use crate::wire::compat::leader_of;
+pub use crate::wire::compat::{RECONFIGURABLE as CHANGEABLE, leader_of};
 pub(crate) use crate::wire::log_report::Survey;
 pub use crate::wire::log_report::{LogReport, LogState};
 pub use crate::wire::voters::Electorate;

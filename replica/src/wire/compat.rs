@@ -9,7 +9,7 @@ use super::voters::Electorate;
 
 /// Version 0.1.0 rotates the leadership among the founders, and rejects views as high as this one. A group jumps here before its first
 /// membership change or version-gated write. From here on, the leadership rotates among all possible IDs.
-const RECONFIGURABLE: View = View(1 << 40);
+pub const RECONFIGURABLE: View = View(1 << 40);
 
 /// Version 0.1.0 answers no handshake queries, so a peer that may run it is trusted after ignoring this many. Each is sent when the
 /// previous one was skipped, so only a long series of losses makes a newer version look like it.

@@ -21,7 +21,7 @@ impl Endpoint {
     ///
     /// # Errors
     ///
-    /// [`Error::Role`] if the endpoint is not following.
+    /// [`Error::Role`](crate::Error::Role) if the endpoint is not following.
     #[doc(alias = "quorum_read")]
     pub fn ask_tails(&mut self, number: u64, targets: ReplicaSet) -> Result<OpNumber> {
         self.gate.require(GateState::Follow, "asking for tails")?;

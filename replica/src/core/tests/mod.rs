@@ -47,7 +47,6 @@ use std::net::SocketAddr;
 type Replica = super::Replica<Store>;
 
 const MS: u64 = 1_000_000;
-const CHANGEABLE: View = crate::wire::compat::first_reconfigurable_view(ReplicaId(0));
 const HASH: u64 = 0xc0ffee;
 
 /// Reads number themselves apart from writes.
