@@ -168,9 +168,7 @@ impl<M: StateMachine> Replica<M> {
             Novelty::New => return true,
             Novelty::Known => {}
             // The session's first write may be among the inherited ops.
-            Novelty::UnknownSession if self.state.applied() < self.leader.view_start(&self.state).length => {
-                self.reject_for_now(caller)
-            }
+            Novelty::UnknownSession if self.has_unapplied_inheritance() => self.reject_for_now(caller),
             Novelty::UnknownSession => {
                 self.ctx.counters.requests_session_unknown += 1;
                 caller.reply(&mut self.ctx, &self.state, ReplyStatus::SessionUnknown, &[]);
@@ -198,7 +196,8 @@ impl<M: StateMachine> Replica<M> {
         if surely_fits || fits(unapplied) || !machine.grows(command) {
             return true;
         }
-        if self.reclaim_now() {
+        // After a restart the inherited ops are the whole log, whose size says little about the state.
+        if self.reclaim_now() || self.has_unapplied_inheritance() {
             self.reject_for_now(caller);
             return false;
         }
@@ -208,6 +207,10 @@ impl<M: StateMachine> Replica<M> {
         }
         caller.reply(&mut self.ctx, &self.state, ReplyStatus::BadRequest, ClientReply::FULL);
         false
+    }
+
+    fn has_unapplied_inheritance(&self) -> bool {
+        self.state.applied() < self.leader.view_start(&self.state).length
     }
 
     fn reject_as_non_leader(&mut self, caller: Caller) {

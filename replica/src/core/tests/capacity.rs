@@ -153,3 +153,24 @@ fn the_operator_hears_of_it_once_each_time() {
     let second: Vec<usize> = (201..=220).map(|client| warnings(client, &set(client))).collect();
     assert_eq!(second.iter().sum::<usize>(), 1);
 }
+
+#[test]
+fn a_new_leader_judges_the_size_of_the_state_only_after_applying_its_log() {
+    let write = set(&"v".repeat(200));
+    let entry =
+        |at| LogEntry { view: View(0), first: op(at), last: op(at), payload: payload(&[(7, at, &write)]) };
+    let memory = Memory::Log {
+        view: View(0),
+        last_normal_view: View(0),
+        snapshot: None,
+        log: (1..=100).map(entry).collect(),
+    };
+    let mut replica = Replica::start(0, ReplicaConfig { durable: true, ..config(0, 1) }, memory).unwrap();
+    replica.set_state_bytes_max(10_000);
+    ask(&mut replica, 0, 8, 1, &write);
+    assert_eq!(replies(&drain(&mut replica))[0].1, ReplyStatus::TryAgain);
+    replica.on_durable(0, op(101));
+    replica.on_quorum(0, op(101));
+    ask(&mut replica, 0, 8, 1, &write);
+    assert_eq!(prepares(&drain(&mut replica)), [(102, 102)]);
+}
