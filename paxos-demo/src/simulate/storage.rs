@@ -189,8 +189,8 @@ impl Storage for SimStorage {
                 disk.snapshot = Some((op, bytes));
             }
             disk.log.extend_from_slice(entries);
-            if let Some((_, last_normal_view)) = &mut disk.state {
-                *last_normal_view = view.max(*last_normal_view);
+            if let Some((current, last_normal_view)) = &mut disk.state {
+                (*current, *last_normal_view) = (view.max(*current), view.max(*last_normal_view));
             }
             disk.durable = disk.end();
         })

@@ -27,8 +27,8 @@ use crate::wire::peer::PeerMessage;
 const IDLE_NS: u64 = 10_000_000_000;
 /// How long a slow member takes to restore one MiB.
 const RESTORE_MIB_NS: u64 = 50_000_000;
-/// A member that makes no progress for this long yields to one that waits.
-const STALLED_NS: u64 = 3_000_000_000;
+/// A member that makes no progress for this many of its longest retry intervals yields to one that waits.
+const STALLED_RETRIES: u64 = 3;
 /// A reader that gets nothing from the encoder for this long is told to wait.
 const KEEPALIVE_NS: u64 = 50_000_000;
 /// How often the encoder is polled.
@@ -291,7 +291,8 @@ impl Donor {
         }
         // A stalled member yields to any member, and a learner yields to a voter. It starts again later.
         let yields = |out: &OutgoingSnapshot| {
-            let is_stalled = out.stream.is_some() && now >= out.advanced_at + STALLED_NS;
+            let is_stalled =
+                out.stream.is_some() && now >= out.advanced_at + STALLED_RETRIES * ctx.config.resend_max_ns;
             let members = reader.member().zip(out.reader.member());
             members.is_some_and(|(new, old)| is_stalled || (voters.has(new) && !voters.has(old)))
         };
