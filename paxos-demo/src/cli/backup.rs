@@ -41,7 +41,7 @@ pub struct BackupArgs {
     /// Network namespace from which to connect to the group.
     #[arg(long, value_name = "PATH")]
     pub netns: Option<PathBuf>,
-    /// Output file, which is written atomically.
+    /// Output file, which is written atomically and replaces an existing one.
     #[arg(value_name = "FILE")]
     pub file: PathBuf,
 }

@@ -123,10 +123,10 @@ impl LaterRequest {
                     source,
                 })?;
                 operator.say(id, change, "is removed for good");
-                operator.warn_of_few_voters()?;
+                operator.warn_of_few_voters(id)?;
             }
             Self::Upgrade => match operator.group.upgrade()? {
-                Change::Done => println!("The group runs the newest protocol version."),
+                Change::Done => println!("The group runs protocol version 3, the newest."),
                 Change::Possible => println!("Dry run: the group can move to the newest protocol version."),
             },
         }
@@ -280,20 +280,24 @@ impl<'a> Operator<'a> {
     fn vote(&mut self, id: usize, votes: bool) -> Result<Change, MemberError> {
         let (change, done, what) = match votes {
             true => (self.group.add(id), "is a voter", "was not promoted to voter"),
+            false if self.members[id].removed => (Ok(Change::Done), "is removed for good", ""),
             false => (self.group.remove(id), "is a learner", "remains a voter"),
         };
         let change = change.map_err(|source| MemberError::Unchanged { id, what, source })?;
         self.say(id, change, done);
         if !votes {
-            self.warn_of_few_voters()?;
+            self.warn_of_few_voters(id)?;
         }
         Ok(change)
     }
 
-    fn warn_of_few_voters(&mut self) -> io::Result<()> {
-        if !self.args.dry_run && self.group.list()?.iter().filter(|member| member.votes).count() < 3 {
+    fn warn_of_few_voters(&mut self, removed: usize) -> io::Result<()> {
+        if self.group.list()?.iter().enumerate().filter(|(id, member)| member.votes && *id != removed).count()
+            < 3
+        {
+            let has = if self.args.dry_run { "would have" } else { "now has" };
             eprintln!(
-                "The group now has fewer than three voters: it is unavailable whenever one of them is down."
+                "The group {has} fewer than three voters: it is unavailable whenever one of them is down."
             );
         }
         Ok(())

@@ -68,7 +68,7 @@ fn backends(args: &DemoArgs, stop: &Stop) -> Result<Vec<BackendChoice>, BenchErr
             "Each replica runs in its own network namespace, over eBPF: broadcast at TC egress, fast acknowledgement and quorum at {hook} ingress."
         );
     } else if let Some(reason) = cluster.loopback_reason() {
-        println!("On the loopback address and over kernel UDP, because: {reason}");
+        println!("eBPF is skipped. On the loopback address and over kernel UDP, because: {reason}");
     } else if args.backend == BackendChoice::Auto {
         let reason = node.and_then(|node| node.fallback.as_deref()).unwrap_or("no reason reported");
         println!("Over kernel UDP, because: {reason}");

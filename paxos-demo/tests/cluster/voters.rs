@@ -223,6 +223,7 @@ fn removed_member_gets_no_traffic(backend: BackendChoice, durability: Durability
     assert_eq!(operator.does(&["forget", "3"]), "Replica 3 is removed for good.\n");
     wait_for("the removed member to stop", || cluster.has_ended(3).then_some(()));
     assert!(cluster.log_tail(3).unwrap().contains("removed from the group for good"));
+    assert_eq!(operator.does(&["remove", "3"]), "Replica 3 is removed for good.\n");
     assert!(operator.does(&["list"]).ends_with(": removed\n"));
     assert!(operator.asks(&["add", "3"]).unwrap_err().contains("use a new ID"));
     wait_for("all members to apply the removal", || {

@@ -328,7 +328,7 @@ pub enum Refusal {
 
 impl Refusal {
     /// The operator fenced this member (D13). No process has this incarnation, and older versions stop on it too.
-    pub(crate) const FENCED: Self = Self::Restarted { known: u32::MAX };
+    pub const FENCED: Self = Self::Restarted { known: u32::MAX };
     /// The member was removed for good (M9).
     pub const REMOVED: Self = Self::Restarted { known: u32::MAX - 1 };
 }

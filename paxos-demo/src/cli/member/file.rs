@@ -2,7 +2,7 @@
 
 use std::io::{self, Write};
 use std::net::SocketAddr;
-use std::os::unix::fs::{MetadataExt, fchown};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::Path;
 
 use electrode_replica::node::config::ClusterConfig;
@@ -15,8 +15,11 @@ pub(super) fn save(path: &Path, config: &ClusterConfig, addresses: &[SocketAddr]
     let mut new = tempfile::NamedTempFile::new_in(path.parent().expect("a file is in a directory"))?;
     let old = path.metadata()?;
     new.write_all(text.as_bytes())?;
-    fchown(new.as_file(), Some(old.uid()), Some(old.gid()))?;
-    new.as_file().set_permissions(old.permissions())?;
+    fchown(new.as_file(), Some(old.uid()), None)?;
+    // The owner need not be in the file's group. The group that the new file has then gets no more access than others had.
+    let keeps_group = fchown(new.as_file(), None, Some(old.gid())).is_ok();
+    let mode = if keeps_group { old.mode() } else { old.mode() & !0o070 | (old.mode() & 0o007) << 3 };
+    new.as_file().set_permissions(PermissionsExt::from_mode(mode))?;
     new.as_file().sync_all()?;
     Ok(new.persist(path).map(drop)?)
 }
@@ -75,6 +78,30 @@ mod tests {
             format!("{front}\"10.0.0.9:7100\" # rack 4\nfirst_address = \"10.0.0.1:7100\"\n{newcomer}{end}")
         );
         moved("\u{feff}replicas = [{ index = 0, address = '10.0.0.1:7100' }]\r\ngroup = 7");
+    }
+
+    #[test]
+    fn the_owner_can_save_a_file_of_another_group() {
+        const NOBODY: u32 = 65534;
+        let (dir, text) = (
+            tempfile::tempdir().unwrap(),
+            "group = 7\nreplicas = [{ index = 0, address = '10.0.0.1:7100' }]",
+        );
+        let (path, is_root) = (dir.path().join("cluster.toml"), rustix::process::geteuid().is_root());
+        std::fs::write(&path, text).unwrap();
+        std::thread::spawn(move || {
+            if is_root {
+                for owned in [dir.path(), &path] {
+                    std::os::unix::fs::chown(owned, Some(NOBODY), Some(12345)).unwrap();
+                }
+                // SAFETY: the call takes no pointers and affects only this thread.
+                unsafe { libc::setfsuid(NOBODY) };
+            }
+            save(&path, &ClusterConfig::parse(text).unwrap(), &[([10, 0, 0, 9], 7100).into()]).unwrap();
+            assert!(std::fs::read_to_string(path).unwrap().contains("10.0.0.9"));
+        })
+        .join()
+        .unwrap();
     }
 
     #[test]

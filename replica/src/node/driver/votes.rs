@@ -25,7 +25,9 @@ fn check_place(members: &[SocketAddr], member: ReplicaId, to: SocketAddr) -> Res
     if let Some(other) =
         members.iter().position(|other| *other == to).filter(|other| *other != member.index())
     {
-        return Err(format!("{to} is the address of replica {other}: use that index, or another port"));
+        return Err(format!(
+            "{to} is the address of replica {other}: use another port, or that index unless it was removed for good"
+        ));
     }
     let kind = |address: SocketAddr| (address.is_ipv4(), address.ip().is_loopback());
     match kind(to) == kind(members[0]) {
