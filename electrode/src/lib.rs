@@ -136,6 +136,8 @@ pub mod words;
 mod attach;
 mod backend;
 mod error;
+#[cfg(feature = "ebpf")]
+mod libbpf;
 mod net;
 #[cfg(feature = "simulation")]
 #[doc(hidden)]

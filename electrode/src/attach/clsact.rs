@@ -9,6 +9,7 @@ use std::time::Duration;
 use libbpf_sys::{bpf_tc_hook, bpf_tc_opts};
 
 use super::guard::Guard;
+use crate::libbpf::check;
 use crate::net::{Direction, FilterAt, QdiscLock};
 
 /// How often attaching is tried where the qdisc, or the filter, is gone as soon as it was there: somebody removed the
@@ -127,10 +128,8 @@ fn attach(program: BorrowedFd<'_>, hook: &bpf_tc_hook) -> io::Result<(u32, u32, 
         ..Default::default()
     };
     // SAFETY: initialised hook and options, which say how long they are.
-    match unsafe { libbpf_sys::bpf_tc_attach(hook, &raw mut opts) } {
-        0 => Ok((opts.handle, opts.priority, opts.prog_id)),
-        error => Err(io::Error::from_raw_os_error(-error)),
-    }
+    check(unsafe { libbpf_sys::bpf_tc_attach(hook, &raw mut opts) })?;
+    Ok((opts.handle, opts.priority, opts.prog_id))
 }
 
 impl Drop for Filter {

@@ -1,8 +1,9 @@
 //! bpf_link: tcx and XDP. The link is a descriptor, so it goes away with its process however that ends.
 
 use std::io;
-use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
+use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
 
+use crate::libbpf::owned_fd;
 use crate::net::Direction;
 
 const XDP_FLAGS_SKB_MODE: u32 = 1 << 1;
@@ -41,11 +42,8 @@ fn create(program: BorrowedFd<'_>, ifindex: u32, kind: u32, flags: u32) -> io::R
     // SAFETY: a valid program descriptor and options of the size that they state.
     let fd =
         unsafe { libbpf_sys::bpf_link_create(program.as_raw_fd(), ifindex as i32, kind, &raw const opts) };
-    if fd < 0 {
-        return Err(io::Error::from_raw_os_error(-fd));
-    }
     // SAFETY: a descriptor that was just made and that nobody else owns.
-    Ok(Link(unsafe { OwnedFd::from_raw_fd(fd) }))
+    unsafe { owned_fd(fd) }.map(Link)
 }
 
 /// tcx link. At egress it is first in line: a program in front that ends the line would let carriers leave as

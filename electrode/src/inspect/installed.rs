@@ -1,13 +1,13 @@
 //! Electrode's endpoints on the hooks of this network namespace: who they are, how their gate stands, what
 //! they have counted.
 
-use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::net::{Ipv6Addr, SocketAddr};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use electrode_bpf::types::{elec_config, elec_control, elec_params};
 use serde::Serialize;
-use serde::ser::{SerializeMap, Serializer};
+use serde::ser::Serializer;
 
 use super::object::{Maps, Program};
 use super::owner::{Holders, Owners};
@@ -132,8 +132,7 @@ fn describe(maps: &Maps) -> Installed {
 }
 
 fn identity(params: &elec_params) -> Identity {
-    let ip = Ipv6Addr::from(params.addr);
-    let ip = ip.to_ipv4_mapped().map_or(IpAddr::V6(ip), IpAddr::V4);
+    let ip = Ipv6Addr::from(params.addr).to_canonical();
     Identity {
         group: params.group,
         member: params.slf,
@@ -166,11 +165,7 @@ fn gate(control: &elec_control, config: &elec_config, leased: bool, now_ns: u64)
 }
 
 fn by_name<S: Serializer>(counters: &[(Verdict, u64)], to: S) -> std::result::Result<S::Ok, S::Error> {
-    let mut map = to.serialize_map(Some(counters.len()))?;
-    for (verdict, count) in counters {
-        map.serialize_entry(verdict.name(), count)?;
-    }
-    map.end()
+    to.collect_map(counters.iter().map(|(verdict, count)| (verdict.name(), count)))
 }
 
 #[cfg(test)]

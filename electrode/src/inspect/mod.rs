@@ -121,8 +121,10 @@ pub fn on_interface(interface: &Interface) -> Result<Vec<Attachment>> {
         };
         found.push(attachment(hook, Direction::Ingress, program.id, None, None));
     }
+    #[cfg(feature = "ebpf")]
     for direction in [Direction::Ingress, Direction::Egress] {
-        let ids = tcx_programs(interface.index, direction);
+        // Kernels before 6.6 have no such hook, and others may not look.
+        let ids = tcx::programs(interface.index, direction).unwrap_or_default();
         found.extend(ids.into_iter().map(|id| attachment(AttachedTo::Tcx, direction, id, None, None)));
     }
     let filters = Netlink::open()
@@ -157,17 +159,6 @@ fn look_at(program_id: u32) -> Option<(String, bool)> {
 #[cfg(not(feature = "ebpf"))]
 fn look_at(_program_id: u32) -> Option<(String, bool)> {
     None
-}
-
-#[cfg(feature = "ebpf")]
-fn tcx_programs(ifindex: u32, direction: Direction) -> Vec<u32> {
-    // Kernels before 6.6 have no such hook, and others may not look.
-    tcx::programs(ifindex, direction).unwrap_or_default()
-}
-
-#[cfg(not(feature = "ebpf"))]
-fn tcx_programs(_ifindex: u32, _direction: Direction) -> Vec<u32> {
-    Vec::new()
 }
 
 #[cfg(test)]

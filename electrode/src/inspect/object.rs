@@ -1,13 +1,14 @@
 //! Programs and maps by id, as the kernel describes them. Needs CAP_SYS_ADMIN.
 
 use std::io;
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
+use std::os::fd::{AsRawFd, OwnedFd};
 
 use electrode_bpf::types::{elec_config, elec_control, elec_params, rodata};
 use libbpf_rs::{MapCore, MapFlags, MapHandle};
 use libbpf_sys::bpf_prog_info;
 
 use crate::abi::Verdict;
+use crate::libbpf::{check, owned_fd};
 
 /// Programs that this library attaches.
 const PROGRAMS: [&str; 3] = ["elec_tx", "elec_rx_tc", "elec_rx_xdp"];
@@ -29,13 +30,7 @@ pub(super) struct Program {
 
 impl Program {
     pub fn by_id(id: u32) -> io::Result<Self> {
-        // SAFETY: no preconditions; the result is checked.
-        let fd = unsafe { libbpf_sys::bpf_prog_get_fd_by_id(id) };
-        if fd < 0 {
-            return Err(io::Error::from_raw_os_error(-fd));
-        }
-        // SAFETY: a descriptor that was just made and that nobody else owns.
-        let fd = unsafe { OwnedFd::from_raw_fd(fd) };
+        let fd = ObjectKind::Program.open(id)?;
         let mut map_ids = [0u32; MAPS_MAX];
         // SAFETY: all-zero is a valid bpf_prog_info; older kernels insist on zero padding.
         let mut info: bpf_prog_info = unsafe { std::mem::zeroed() };
@@ -43,11 +38,7 @@ impl Program {
         info.map_ids = map_ids.as_mut_ptr() as u64;
         let mut bytes = size_of::<bpf_prog_info>() as u32;
         // SAFETY: info and its array of map ids are as large as stated.
-        let result =
-            unsafe { libbpf_sys::bpf_prog_get_info_by_fd(fd.as_raw_fd(), &raw mut info, &raw mut bytes) };
-        if result != 0 {
-            return Err(io::Error::from_raw_os_error(-result));
-        }
+        check(unsafe { libbpf_sys::bpf_prog_get_info_by_fd(fd.as_raw_fd(), &raw mut info, &raw mut bytes) })?;
         let name: Vec<u8> = info.name.iter().map(|c| *c as u8).take_while(|c| *c != 0).collect();
         let maps = (info.nr_map_ids as usize).min(MAPS_MAX);
         Ok(Self { name: String::from_utf8_lossy(&name).into_owned(), map_ids: map_ids[..maps].to_vec() })
@@ -65,25 +56,27 @@ pub enum ObjectKind {
     Link,
 }
 
+impl ObjectKind {
+    fn open(self, id: u32) -> io::Result<OwnedFd> {
+        let get_fd = match self {
+            Self::Program => libbpf_sys::bpf_prog_get_fd_by_id,
+            Self::Map => libbpf_sys::bpf_map_get_fd_by_id,
+            Self::Link => libbpf_sys::bpf_link_get_fd_by_id,
+        };
+        // SAFETY: the call takes only a number, and returns a new descriptor.
+        unsafe { owned_fd(get_fd(id)) }
+    }
+}
+
 /// Which of these objects the kernel has still got. It gives an id to nothing else for a long time. An error if the
 /// kernel does not say, for want of rights perhaps.
 pub fn still_loaded(kind: ObjectKind, ids: impl IntoIterator<Item = u32>) -> io::Result<Vec<u32>> {
     let mut found = Vec::new();
     for id in ids {
-        // SAFETY: takes numbers alone; a descriptor is ours to close.
-        let fd = unsafe {
-            match kind {
-                ObjectKind::Program => libbpf_sys::bpf_prog_get_fd_by_id(id),
-                ObjectKind::Map => libbpf_sys::bpf_map_get_fd_by_id(id),
-                ObjectKind::Link => libbpf_sys::bpf_link_get_fd_by_id(id),
-            }
-        };
-        if fd >= 0 {
-            // SAFETY: it was just opened, and nobody else has it.
-            drop(unsafe { OwnedFd::from_raw_fd(fd) });
-            found.push(id);
-        } else if fd != -libc::ENOENT {
-            return Err(io::Error::from_raw_os_error(-fd));
+        match kind.open(id) {
+            Ok(_) => found.push(id),
+            Err(error) if error.raw_os_error() == Some(libc::ENOENT) => {}
+            Err(error) => return Err(error),
         }
     }
     Ok(found)

@@ -4,6 +4,7 @@ use std::io;
 
 use libbpf_sys::bpf_prog_query_opts;
 
+use crate::libbpf::check;
 use crate::net::Direction;
 
 /// The kernel allows 64 programs a hook.
@@ -23,10 +24,7 @@ pub(super) fn programs(ifindex: u32, direction: Direction) -> io::Result<Vec<u32
     };
     opts.__bindgen_anon_1.count = PROGRAMS_MAX as u32;
     // SAFETY: initialised options whose array has as many elements as they state.
-    let result = unsafe { libbpf_sys::bpf_prog_query_opts(ifindex as i32, hook, &raw mut opts) };
-    if result != 0 {
-        return Err(io::Error::from_raw_os_error(-result));
-    }
+    check(unsafe { libbpf_sys::bpf_prog_query_opts(ifindex as i32, hook, &raw mut opts) })?;
     // SAFETY: both fields of the union are the same number.
     let count = unsafe { opts.__bindgen_anon_1.count } as usize;
     Ok(ids[..count.min(PROGRAMS_MAX)].to_vec())

@@ -177,10 +177,8 @@ pub(crate) fn holders(addr: IpAddr) -> Result<Vec<u32>> {
         .into_iter()
         .filter_map(|m| match m {
             RouteNetlinkMessage::NewAddress(entry) => {
-                let is = |want: &dyn Fn(&AddressAttribute) -> bool| entry.attributes.iter().any(want);
-                (is(&|a| matches!(a, AddressAttribute::Local(ip) if *ip == addr))
-                    || is(&|a| matches!(a, AddressAttribute::Address(ip) if *ip == addr)))
-                .then_some(entry.header.index)
+                let forms = [AddressAttribute::Local(addr), AddressAttribute::Address(addr)];
+                forms.iter().any(|form| entry.attributes.contains(form)).then_some(entry.header.index)
             }
             _ => None,
         })

@@ -4,9 +4,10 @@
 //! only what was sent to the interface's own address. A thread listens to the kernel's announcements; the endpoint's
 //! own thread never asks.
 
-use std::io;
+use std::fs::File;
+use std::io::{self, Read, Write};
 use std::net::{IpAddr, SocketAddr};
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::fd::AsRawFd;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
@@ -55,7 +56,7 @@ pub(crate) struct Watcher {
 /// What its thread is told, and what it tells.
 struct Orders {
     /// Wakes it.
-    bell: OwnedFd,
+    bell: File,
     stops: AtomicBool,
     /// Peers that are elsewhere now.
     moved: Mutex<Vec<(usize, SocketAddr)>>,
@@ -73,7 +74,7 @@ impl Orders {
             return Err(Error::io("eventfd")(io::Error::last_os_error()));
         }
         // SAFETY: a descriptor that was just made and that nobody else owns.
-        let bell: OwnedFd = unsafe { std::os::fd::FromRawFd::from_raw_fd(bell) };
+        let bell: File = unsafe { std::os::fd::FromRawFd::from_raw_fd(bell) };
         Ok(Self {
             bell,
             stops: AtomicBool::new(false),
@@ -84,15 +85,11 @@ impl Orders {
     }
 
     fn ring(&self) {
-        let one = 1u64.to_ne_bytes();
-        // SAFETY: eight bytes to our own eventfd.
-        unsafe { libc::write(self.bell.as_raw_fd(), one.as_ptr().cast(), one.len()) };
+        let _ = (&self.bell).write(&1u64.to_ne_bytes());
     }
 
     fn take_moved(&self) -> Vec<(usize, SocketAddr)> {
-        let mut rings = [0; 8];
-        // SAFETY: eight bytes from our own eventfd.
-        unsafe { libc::read(self.bell.as_raw_fd(), rings.as_mut_ptr().cast(), rings.len()) };
+        let _ = (&self.bell).read(&mut [0; 8]);
         std::mem::take(&mut *self.moved.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }

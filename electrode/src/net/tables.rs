@@ -55,14 +55,10 @@ impl Netlink {
             of_udp(RTA_SPORT, &from.port().to_be_bytes()),
             of_udp(RTA_DPORT, &to.port().to_be_bytes()),
         ];
-        let answers = self.request(RouteNetlinkMessage::GetRoute(message), 0)?;
-        let route = answers
-            .into_iter()
-            .find_map(|m| match m {
-                RouteNetlinkMessage::NewRoute(route) => Some(route),
-                _ => None,
-            })
-            .ok_or_else(|| io::Error::new(io::ErrorKind::NetworkUnreachable, "no route"))?;
+        let response = self.request(RouteNetlinkMessage::GetRoute(message), 0)?.pop();
+        let Some(RouteNetlinkMessage::NewRoute(route)) = response else {
+            return Err(io::Error::new(io::ErrorKind::NetworkUnreachable, "no route"));
+        };
         let local = route.header.kind == RouteType::Local;
         let (mut ifindex, mut next_hop) = (0, to.ip());
         for attribute in route.attributes {
@@ -70,11 +66,8 @@ impl Netlink {
                 RouteAttribute::Oif(index) => ifindex = index,
                 RouteAttribute::Gateway(RouteAddress::Inet(ip)) => next_hop = ip.into(),
                 RouteAttribute::Gateway(RouteAddress::Inet6(ip)) => next_hop = ip.into(),
-                RouteAttribute::Via(via) => {
-                    if let Some(ip) = via_address(&via) {
-                        next_hop = ip;
-                    }
-                }
+                RouteAttribute::Via(RouteVia::Inet(ip)) => next_hop = ip.into(),
+                RouteAttribute::Via(RouteVia::Inet6(ip)) => next_hop = ip.into(),
                 _ => {}
             }
         }
@@ -90,11 +83,8 @@ impl Netlink {
             Err(e) if e.raw_os_error() == Some(libc::ENODEV) => return Ok(None),
             answers => answers?,
         };
-        let attributes = answers.into_iter().find_map(|message| match message {
-            RouteNetlinkMessage::NewLink(link) => Some(link.attributes),
-            _ => None,
-        });
-        Ok(attributes.unwrap_or_default().iter().find_map(|attribute| match attribute {
+        let [RouteNetlinkMessage::NewLink(link)] = &answers[..] else { return Ok(None) };
+        Ok(link.attributes.iter().find_map(|attribute| match attribute {
             LinkAttribute::Address(bytes) => bytes.as_slice().try_into().ok(),
             _ => None,
         }))
@@ -105,14 +95,6 @@ impl Netlink {
         let answers =
             self.request(RouteNetlinkMessage::GetNeighbour(NeighbourMessage::default()), NLM_F_DUMP)?;
         Ok(answers.iter().filter_map(neighbour_of).collect())
-    }
-}
-
-fn via_address(via: &RouteVia) -> Option<IpAddr> {
-    match via {
-        RouteVia::Inet(ip) => Some((*ip).into()),
-        RouteVia::Inet6(ip) => Some((*ip).into()),
-        _ => None,
     }
 }
 

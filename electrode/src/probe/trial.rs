@@ -62,6 +62,7 @@ struct Instruction {
 }
 
 /// The head of `union bpf_attr` for BPF_PROG_LOAD: the kernel takes the rest to be zero.
+#[derive(Default)]
 #[repr(C)]
 struct LoadAttributes {
     program_type: u32,
@@ -90,12 +91,8 @@ pub(super) fn load() -> Trial {
         instruction_count: program.len() as u32,
         instructions: program.as_ptr() as u64,
         license: c"Dual BSD/GPL".as_ptr() as u64,
-        log_level: 0,
-        log_size: 0,
-        log_buffer: 0,
-        kernel_version: 0,
-        flags: 0,
         name,
+        ..LoadAttributes::default()
     };
     // SAFETY: the attributes point to instructions and a string that outlive the call.
     let fd = unsafe {

@@ -1,9 +1,10 @@
 //! Waiting until every kernel program that runs now has run out (U1).
 
 use std::io;
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
+use std::os::fd::{AsRawFd, OwnedFd};
 
 use crate::error::{Error, Result};
+use crate::libbpf::{check, owned_fd};
 
 /// Two maps, made when the endpoint is opened: making maps takes a capability, updating them does not.
 pub(super) struct Grace {
@@ -11,28 +12,21 @@ pub(super) struct Grace {
     outer: OwnedFd,
 }
 
-fn create(kind: u32, value_bytes: u32, inner: Option<&OwnedFd>) -> io::Result<OwnedFd> {
+fn create(kind: u32, inner: Option<&OwnedFd>) -> io::Result<OwnedFd> {
     let opts = libbpf_sys::bpf_map_create_opts {
         sz: size_of::<libbpf_sys::bpf_map_create_opts>() as libbpf_sys::size_t,
         inner_map_fd: inner.map_or(0, |fd| fd.as_raw_fd() as u32),
         ..Default::default()
     };
-    // SAFETY: a static name and options of the size that they state.
-    let fd = unsafe {
-        libbpf_sys::bpf_map_create(kind, c"elec_grace".as_ptr(), 4, value_bytes, 1, &raw const opts)
-    };
-    if fd < 0 {
-        return Err(io::Error::from_raw_os_error(-fd));
-    }
-    // SAFETY: a descriptor that was just made and that nobody else owns.
-    Ok(unsafe { OwnedFd::from_raw_fd(fd) })
+    // SAFETY: a static name and options of the size that they state. The descriptor is new.
+    unsafe { owned_fd(libbpf_sys::bpf_map_create(kind, c"elec_grace".as_ptr(), 4, 4, 1, &raw const opts)) }
 }
 
 impl Grace {
     pub(super) fn new() -> Result<Self> {
         let make = || -> io::Result<Self> {
-            let inner = create(libbpf_sys::BPF_MAP_TYPE_ARRAY, 4, None)?;
-            let outer = create(libbpf_sys::BPF_MAP_TYPE_ARRAY_OF_MAPS, 4, Some(&inner))?;
+            let inner = create(libbpf_sys::BPF_MAP_TYPE_ARRAY, None)?;
+            let outer = create(libbpf_sys::BPF_MAP_TYPE_ARRAY_OF_MAPS, Some(&inner))?;
             Ok(Self { inner, outer })
         };
         make().map_err(Error::io("creating the BPF maps for the grace period"))
@@ -51,9 +45,6 @@ impl Grace {
                 0,
             )
         };
-        if result == 0 {
-            return Ok(());
-        }
-        Err(Error::io("waiting for running kernel programs")(io::Error::from_raw_os_error(-result)))
+        check(result).map_err(Error::io("waiting for running kernel programs"))
     }
 }

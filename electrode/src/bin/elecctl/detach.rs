@@ -1,11 +1,11 @@
 //! `elecctl detach`
+#![cfg(feature = "ebpf")]
 
 use std::io::Write;
 
 use crate::Failure;
 
 /// Returns false if something should have gone and did not.
-#[cfg(feature = "ebpf")]
 pub fn run(out: &mut dyn Write, kept_logs: bool) -> Result<bool, Failure> {
     let done = electrode::inspect::sweep()?;
     for attachment in &done.removed {
@@ -37,9 +37,4 @@ pub fn run(out: &mut dyn Write, kept_logs: bool) -> Result<bool, Failure> {
         }
     }
     Ok(done.failed.is_empty())
-}
-
-#[cfg(not(feature = "ebpf"))]
-pub fn run(_out: &mut dyn Write, _kept_logs: bool) -> Result<bool, Failure> {
-    Err("this build has no eBPF programs; build with feature `ebpf`".into())
 }

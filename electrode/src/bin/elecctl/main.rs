@@ -89,15 +89,20 @@ fn run(cli: Cli) -> Result<ExitCode, Failure> {
     let out = &mut io::stdout().lock();
     match cli.command {
         Command::Doctor { json, interface } => doctor::run(out, json, interface.as_deref())?,
+        #[cfg(feature = "ebpf")]
         Command::Status { json } => status::run(out, json)?,
+        #[cfg(feature = "ebpf")]
         Command::Watch { json, count, interval_ms } => {
             watch::run(out, json, count, std::time::Duration::from_millis(interval_ms))?;
         }
+        #[cfg(feature = "ebpf")]
         Command::Detach { kept_logs } => {
             if !detach::run(out, kept_logs)? {
                 return Ok(ExitCode::from(EXIT_FAILED));
             }
         }
+        #[cfg(not(feature = "ebpf"))]
+        _ => return Err("this build has no eBPF programs; build with feature `ebpf`".into()),
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -110,10 +115,4 @@ fn enter(path: &Path) -> io::Result<()> {
         0 => Ok(()),
         _ => Err(io::Error::last_os_error()),
     }
-}
-
-/// Endpoints on hooks, or why they cannot be listed.
-#[cfg(feature = "ebpf")]
-fn installed() -> Result<Vec<electrode::inspect::Installed>, Failure> {
-    Ok(electrode::inspect::installed()?)
 }

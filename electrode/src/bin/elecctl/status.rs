@@ -1,12 +1,12 @@
 //! `elecctl status`
+#![cfg(feature = "ebpf")]
 
 use std::io::Write;
 
 use crate::Failure;
 
-#[cfg(feature = "ebpf")]
 pub fn run(out: &mut dyn Write, json: bool) -> Result<(), Failure> {
-    let endpoints = crate::installed()?;
+    let endpoints = electrode::inspect::installed()?;
     let netns = electrode::inspect::network_namespace()?;
     let logs = electrode::kept::list()?;
     if json {
@@ -21,8 +21,7 @@ pub fn run(out: &mut dyn Write, json: bool) -> Result<(), Failure> {
             "no Electrode programs are attached in this network namespace; use --netns /proc/PID/ns/net \
              for a replica in another namespace"
         )?;
-    }
-    if !endpoints.is_empty() {
+    } else {
         writeln!(out, "network namespace net:[{netns}]")?;
     }
     for endpoint in &endpoints {
@@ -34,13 +33,7 @@ pub fn run(out: &mut dyn Write, json: bool) -> Result<(), Failure> {
     Ok(())
 }
 
-#[cfg(not(feature = "ebpf"))]
-pub fn run(_out: &mut dyn Write, _json: bool) -> Result<(), Failure> {
-    Err("this build has no eBPF programs; build with feature `ebpf`".into())
-}
-
 /// What people read.
-#[cfg(feature = "ebpf")]
 pub mod text {
     use std::fmt::Write;
 
@@ -100,16 +93,8 @@ pub mod text {
         let mut text = identity(endpoint.identity.as_ref());
         text.push('\n');
         if let Some(identity) = &endpoint.identity {
-            let offloads = identity.offloads;
-            let on: Vec<_> = [
-                ("broadcast", offloads.broadcast),
-                ("fast-ack", offloads.fast_ack),
-                ("quorum", offloads.quorum),
-            ]
-            .into_iter()
-            .filter_map(|(name, on)| on.then_some(name))
-            .collect();
-            let on = if on.is_empty() { "none".into() } else { on.join(", ") };
+            let on = identity.offloads.names();
+            let on = if on.is_empty() { "none".into() } else { on.join(", ").replace('_', "-") };
             let keys = if identity.authenticated { "; authenticated" } else { "" };
             let _ = writeln!(text, "  offloads  {on}; incarnation {}{keys}", identity.incarnation);
         }

@@ -1,20 +1,20 @@
 //! `elecctl watch`
+#![cfg(feature = "ebpf")]
 
 use std::io::Write;
 use std::time::Duration;
 
 use crate::Failure;
 
-#[cfg(feature = "ebpf")]
 pub fn run(out: &mut dyn Write, json: bool, count: Option<u64>, interval: Duration) -> Result<(), Failure> {
     let stop = signals::Stop::block()?;
     let netns = electrode::inspect::network_namespace()?;
-    let mut looks = rates::Looks::begin(crate::installed()?);
+    let mut looks = rates::Looks::begin(electrode::inspect::installed()?);
     for number in 0.. {
         if Some(number) == count || stop.within(interval) {
             break;
         }
-        let look = looks.next(crate::installed()?);
+        let look = looks.next(electrode::inspect::installed()?);
         if json {
             writeln!(out, "{}", look.json(netns))?;
         } else {
@@ -25,13 +25,7 @@ pub fn run(out: &mut dyn Write, json: bool, count: Option<u64>, interval: Durati
     Ok(())
 }
 
-#[cfg(not(feature = "ebpf"))]
-pub fn run(_: &mut dyn Write, _: bool, _: Option<u64>, _: Duration) -> Result<(), Failure> {
-    Err("this build has no eBPF programs; build with feature `ebpf`".into())
-}
-
 /// What has changed between two looks.
-#[cfg(feature = "ebpf")]
 mod rates {
     use std::fmt::Write;
     use std::time::{Duration, Instant};
@@ -212,7 +206,6 @@ mod rates {
 }
 
 /// Ctrl-C as something to wait for: there is nothing to clean up, but it is no failure either.
-#[cfg(feature = "ebpf")]
 mod signals {
     use std::io;
     use std::time::Duration;

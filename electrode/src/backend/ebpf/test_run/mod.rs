@@ -18,6 +18,7 @@ use crate::abi::Verdict;
 use crate::backend::FastPath;
 use crate::config::EndpointConfig;
 use crate::error::Result;
+use crate::libbpf::check;
 use crate::model::frame::Mac;
 use crate::model::{Action, Kernel, Outcome};
 use crate::types::{OpNumber, View as ViewNumber};
@@ -120,10 +121,7 @@ fn test_run(program: &OwnedFd, frame: &[u8], out: &mut [u8]) -> io::Result<(u32,
         ..Default::default()
     };
     // SAFETY: options of the size that they state, with two buffers that are as long as they say.
-    let result = unsafe { libbpf_sys::bpf_prog_test_run_opts(program.as_raw_fd(), &raw mut opts) };
-    if result < 0 {
-        return Err(io::Error::from_raw_os_error(-result));
-    }
+    check(unsafe { libbpf_sys::bpf_prog_test_run_opts(program.as_raw_fd(), &raw mut opts) })?;
     Ok((opts.retval, opts.data_size_out as usize))
 }
 

@@ -19,6 +19,7 @@ use crate::abi::{MEMBERS_MAX, Verdict};
 use crate::answers::Answer;
 use crate::auth::Key;
 use crate::error::{Error, Result};
+use crate::libbpf::check;
 use crate::model::frame::Mac;
 use crate::model::{Control, Kernel, Round, Slot};
 use crate::types::{OpNumber, View as ViewNumber};
@@ -94,9 +95,7 @@ impl Slot {
 
 /// The key in a place, if there is one.
 fn key_of(raw: &elec_key) -> Option<Key> {
-    let [first, second] = [raw.k0, raw.k1].map(u64::to_le_bytes);
-    let secret: Vec<u8> = [first, second].concat();
-    let secret = secret.try_into().expect("two words of eight bytes");
+    let secret = (u128::from(raw.k1) << 64 | u128::from(raw.k0)).to_le_bytes();
     (raw.valid != 0).then(|| Key::new(raw.id as u32, secret).expect("what was given was a key"))
 }
 
@@ -231,12 +230,9 @@ impl View {
         let key = 0u32;
         // SAFETY: the key is a u32, and the buffer holds one value, a multiple of eight bytes, for every possible
         // CPU, as the kernel fills it in.
-        let result = unsafe {
+        check(unsafe {
             libbpf_sys::bpf_map_lookup_elem(fd, (&raw const key).cast(), self.per_cpu.as_mut_ptr().cast())
-        };
-        if result < 0 {
-            return Err(io::Error::from_raw_os_error(-result));
-        }
+        })?;
         kernel.counters = [0; Verdict::ALL.len()];
         for cpu in self.per_cpu.chunks_exact(Verdict::ALL.len()) {
             for (total, count) in kernel.counters.iter_mut().zip(cpu) {
