@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use bench::{Comparison, Effort, Group, GroupConfig, Site};
+use bench::{Comparison, Effort, Group, Site};
 use criterion::{Criterion, criterion_group, criterion_main};
 use electrode::config::Offloads;
 
@@ -17,15 +17,9 @@ fn broadcast(criterion: &mut Criterion) {
         let site = Site::new(peers + 1);
         for payload_bytes in [64, 512, 1350] {
             let name = format!("broadcast/{peers}_peers_{payload_bytes}_bytes");
-            let mut comparison = Comparison::new(criterion, name, Effort::Normal);
-            for backend in site.backends() {
-                let offloads = Offloads { broadcast: true, ..Offloads::NONE };
-                let config = GroupConfig { members: peers + 1, backend, offloads, payload_bytes };
-                let mut group = Group::open(&site, config);
-                comparison.way(backend.name(), |iterations| send(&mut group, iterations));
-                group.verify();
-            }
-            comparison.finish();
+            let comparison = Comparison::new(criterion, name, Effort::Normal);
+            let offloads = Offloads { broadcast: true, ..Offloads::NONE };
+            comparison.backends(&site, offloads, payload_bytes, send);
         }
     }
 }

@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use bench::{Comparison, Effort, Group, GroupConfig, Site};
+use bench::{Comparison, Effort, Group, Site};
 use criterion::{Criterion, criterion_group, criterion_main};
 use electrode::config::Offloads;
 
@@ -26,14 +26,9 @@ fn log(criterion: &mut Criterion) {
     ] {
         for (ops, payload_bytes) in [(1, 64), (64, 64), (64, 1350)] {
             let name = format!("log/{name}_{ops}_ops_{payload_bytes}_bytes");
-            let mut comparison = Comparison::new(criterion, name, effort);
-            for backend in site.unicast_backends() {
-                let config = GroupConfig { members: 2, backend, offloads: Offloads::ALL, payload_bytes };
-                let mut group = Group::open(&site, config);
-                comparison.way(backend.name(), |iterations| run(&mut group, part, ops, iterations));
-                group.verify();
-            }
-            comparison.finish();
+            let comparison = Comparison::new(criterion, name, effort);
+            let routine = |group: &mut Group, iterations| run(group, part, ops, iterations);
+            comparison.backends(&site, Offloads::ALL, payload_bytes, routine);
         }
     }
 }

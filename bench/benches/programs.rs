@@ -20,8 +20,9 @@ const CHECKSUMS: [(&str, Checksum); 2] = [("partial", Checksum::Partial), ("full
 /// Rounds in flight, as in `broadcast`.
 const CHUNK: u64 = 32;
 
-fn follower(criterion: &mut Criterion) {
+fn in_isolation(criterion: &mut Criterion) {
     [false, true].iter().for_each(|keys| follower_with(criterion, *keys));
+    [false, true].iter().for_each(|keys| leader_with(criterion, *keys));
 }
 
 /// `keyed`: the group has a key.
@@ -60,10 +61,6 @@ fn follower_with(criterion: &mut Criterion, keys: bool) {
     measure(criterion, &programs, "foreign_512_bytes_sent", None, &[Hook::TcEgress], |_| {
         frames::foreign(512)
     });
-}
-
-fn leader(criterion: &mut Criterion) {
-    [false, true].iter().for_each(|keys| leader_with(criterion, *keys));
 }
 
 fn leader_with(criterion: &mut Criterion, keys: bool) {
@@ -190,5 +187,5 @@ fn runs_in(program: &Attached, work: impl FnOnce()) -> Runs {
     runs().since(before)
 }
 
-criterion_group!(benches, follower, leader, in_traffic);
+criterion_group!(benches, in_isolation, in_traffic);
 criterion_main!(benches);

@@ -3,7 +3,7 @@
 //! All followers' work is in the figure: with sockets they read and answer every Prepare, with the kernel's
 //! help they look into their log every 64 ops.
 
-use bench::{Comparison, Effort, Group, GroupConfig, Site};
+use bench::{Comparison, Effort, Group, Site};
 use criterion::{Criterion, criterion_group, criterion_main};
 use electrode::config::Offloads;
 
@@ -12,15 +12,8 @@ fn quorum_round(criterion: &mut Criterion) {
         let site = Site::new(members);
         for payload_bytes in [64, 1350] {
             let name = format!("quorum_round/{members}_replicas_{payload_bytes}_bytes");
-            let mut comparison = Comparison::new(criterion, name, Effort::Normal);
-            for backend in site.backends() {
-                let config = GroupConfig { members, backend, offloads: Offloads::ALL, payload_bytes };
-                let mut group = Group::open(&site, config);
-                comparison.way(backend.name(), |iterations| group.rounds(iterations));
-                group.settle();
-                group.verify();
-            }
-            comparison.finish();
+            let comparison = Comparison::new(criterion, name, Effort::Normal);
+            comparison.backends(&site, Offloads::ALL, payload_bytes, Group::rounds);
         }
     }
 }

@@ -4,6 +4,9 @@ use std::time::Duration;
 
 use criterion::measurement::WallTime;
 use criterion::{BenchmarkGroup, Criterion};
+use electrode::config::Offloads;
+
+use crate::{Group, GroupConfig, Site};
 
 /// How long criterion looks at one figure.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
@@ -53,6 +56,24 @@ impl<'a> Comparison<'a> {
         if samples.len() >= SAMPLES_MIN {
             self.medians_ns.push((name.to_owned(), median(&mut samples)));
         }
+    }
+
+    /// Measures `routine` on a new group for each backend, verifies each group and prints the line.
+    pub fn backends(
+        mut self,
+        site: &Site,
+        offloads: Offloads,
+        payload_bytes: usize,
+        routine: impl Fn(&mut Group, u64) -> Duration,
+    ) {
+        let members = site.members().len();
+        for backend in if members > 2 { site.backends() } else { site.unicast_backends() } {
+            let mut group = Group::open(site, GroupConfig { members, backend, offloads, payload_bytes });
+            self.way(backend.name(), |iterations| routine(&mut group, iterations));
+            group.settle();
+            group.verify();
+        }
+        self.finish();
     }
 
     /// Prints the line, each way as a multiple of the first one's speed.

@@ -7,7 +7,7 @@
 
 use std::io;
 use std::mem::MaybeUninit;
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::time::Duration;
 
 use electrode::abi::{self, Verdict};
@@ -212,11 +212,7 @@ fn clock_ns(kind: libbpf_sys::bpf_prog_type) -> io::Result<f64> {
             std::ptr::null_mut(),
         )
     };
-    if fd < 0 {
-        return Err(io::Error::from_raw_os_error(-fd));
-    }
-    // SAFETY: a descriptor that was just made and that nobody else owns.
-    let program = unsafe { OwnedFd::from_raw_fd(fd) };
+    let program = crate::run_stats::owned(fd)?;
     let frame = frames::foreign(64);
     let run = |_| test_run(program.as_fd(), &frame);
     let mut runs = (0..CLOCK_RUNS).map(run).collect::<io::Result<Vec<_>>>()?;

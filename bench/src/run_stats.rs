@@ -10,6 +10,7 @@ use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 pub use electrode::Direction;
 use electrode::Interface;
 use electrode::fabric::Host;
+use electrode::inspect::{self, AttachedTo};
 
 /// The accounting, on for all programs of the machine while this lives.
 pub struct RunStats {
@@ -53,17 +54,13 @@ impl Runs {
 impl Attached {
     /// The only program on that side of a host's interface; tcx only.
     pub fn find(host: &Host, direction: Direction) -> io::Result<Self> {
-        let side = match direction {
-            Direction::Ingress => libbpf_sys::BPF_TCX_INGRESS,
-            Direction::Egress => libbpf_sys::BPF_TCX_EGRESS,
+        let found = host.netns().run(|| inspect::on_interface(&Interface::find(host.addr(), None)?));
+        let mut found = found.map_err(io::Error::other)?.map_err(io::Error::other)?;
+        found.retain(|program| (program.hook, program.direction) == (AttachedTo::Tcx, direction));
+        let [program] = &found[..] else {
+            return Err(io::Error::other(format!("expected one program, found {}", found.len())));
         };
-        let id = host.netns().run(|| {
-            let interface = Interface::find(host.addr(), None).map_err(io::Error::other)?;
-            only_program(interface.index, side)
-        });
-        let id = id.map_err(io::Error::other)??;
-        // SAFETY: takes a number.
-        owned(unsafe { libbpf_sys::bpf_prog_get_fd_by_id(id) }).map(Self)
+        libbpf_rs::Program::fd_from_id(program.program_id).map(Self).map_err(io::Error::other)
     }
 
     /// Counters as of now.
@@ -80,27 +77,7 @@ impl Attached {
     }
 }
 
-fn only_program(interface: u32, side: libbpf_sys::bpf_attach_type) -> io::Result<u32> {
-    let mut ids = [0u32; 8];
-    let mut options = libbpf_sys::bpf_prog_query_opts {
-        sz: size_of::<libbpf_sys::bpf_prog_query_opts>() as libbpf_sys::size_t,
-        prog_ids: ids.as_mut_ptr(),
-        ..Default::default()
-    };
-    options.__bindgen_anon_1.count = ids.len() as u32;
-    // SAFETY: options of the size that they state, with room for as many ids as they say.
-    let result = unsafe { libbpf_sys::bpf_prog_query_opts(interface as i32, side, &raw mut options) };
-    if result < 0 {
-        return Err(io::Error::from_raw_os_error(-result));
-    }
-    // SAFETY: both variants of the union are the same number.
-    match unsafe { options.__bindgen_anon_1.count } {
-        1 => Ok(ids[0]),
-        n => Err(io::Error::other(format!("expected one program, found {n}"))),
-    }
-}
-
-fn owned(fd: i32) -> io::Result<OwnedFd> {
+pub(crate) fn owned(fd: i32) -> io::Result<OwnedFd> {
     if fd < 0 {
         return Err(io::Error::from_raw_os_error(-fd));
     }

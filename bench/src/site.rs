@@ -1,11 +1,12 @@
 //! Where the endpoints of a benchmark live: on virtual hosts, or on loopback where those cannot be had.
 
-use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::net::SocketAddr;
 
 use electrode::Endpoint;
 use electrode::config::{Backend, EndpointConfig, UdpSend};
 use electrode::fabric::{Fabric, FabricConfig, FabricError};
 use electrode::types::ReplicaId;
+use electrode_replica::Group;
 
 const PORT: u16 = 7000;
 
@@ -69,7 +70,7 @@ impl Site {
     pub fn members(&self) -> Vec<SocketAddr> {
         match &self.fabric {
             Some(fabric) => fabric.hosts().iter().map(|host| (host.addr(), PORT).into()).collect(),
-            None => free_ports(self.hosts),
+            None => Group::loopback(self.hosts as u8).expect("ports on loopback").replicas.clone(),
         }
     }
 
@@ -90,13 +91,6 @@ fn quiet_fabric(hosts: usize) -> Result<Fabric, FabricError> {
     let fabric = Fabric::new(FabricConfig { hosts, ..FabricConfig::default() })?.with_multicast_routes()?;
     (0..hosts).try_for_each(|host| fabric.pin_neighbours(host))?;
     Ok(fabric)
-}
-
-/// Ports that nobody has at this moment; all are held until the last is found, so that they differ.
-fn free_ports(count: usize) -> Vec<SocketAddr> {
-    let bind = |_| UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port on loopback");
-    let held: Vec<_> = (0..count).map(bind).collect();
-    held.iter().map(|socket| socket.local_addr().expect("a bound socket has an address")).collect()
 }
 
 /// Says what is not measured and why.

@@ -308,8 +308,7 @@ impl Core {
             let (Some(result), Some(to)) = (result, self.in_flight.complete(client, request)) else {
                 continue;
             };
-            let reply = reply(ReplyStatus::Ok, self.me, View(0), (client, request), 0, result);
-            self.replies.push(to, &reply);
+            self.replies.push(to, &ok_reply(self.me, client, request, result));
         }
     }
 
@@ -319,15 +318,14 @@ impl Core {
             self.result.clear();
             self.service.read(&read.command, &mut self.result);
             let result = fitting(&self.result, part_bytes_max(self.datagram_bytes_max));
-            let reply = reply(ReplyStatus::Ok, self.me, View(0), (read.client, read.request), 0, result);
-            self.replies.push(read.to, &reply);
+            self.replies.push(read.to, &ok_reply(self.me, read.client, read.request, result));
         }
     }
 
     fn answer(&mut self, to: SocketAddr, request: &ClientRequest<'_>, status: ReplyStatus, result: &[u8]) {
         let leader = self.leader().unwrap_or(self.me);
-        let id = (request.client, request.request);
-        self.replies.push(to, &reply(status, leader, View(0), id, request.attempt, result));
+        let reply = ok_reply(leader, request.client, request.request, result);
+        self.replies.push(to, &ClientReply { status, attempt: request.attempt, ..reply });
     }
 
     fn leader(&self) -> Option<ReplicaId> {
@@ -374,15 +372,8 @@ impl Core {
     }
 }
 
-fn reply(
-    status: ReplyStatus,
-    leader: ReplicaId,
-    view: View,
-    (client, request): (u64, u64),
-    attempt: u16,
-    result: &[u8],
-) -> ClientReply<'_> {
-    ClientReply { status, leader, view, client, request, attempt, result }
+fn ok_reply(leader: ReplicaId, client: u64, request: u64, result: &[u8]) -> ClientReply<'_> {
+    ClientReply { status: ReplyStatus::Ok, leader, view: View(0), client, request, attempt: 0, result }
 }
 
 /// To which entry the log is to be trimmed.
