@@ -44,9 +44,6 @@ pub(super) struct Clients {
     pub answers: u64,
     /// Highest op whose answer was seen.
     pub answered_op: usize,
-    /// Requests whose fate is open.
-    pub unknown: u64,
-    pub turned_down: u64,
 }
 
 impl Clients {
@@ -62,8 +59,6 @@ impl Clients {
             ttl: TtlChecker::default(),
             answers: 0,
             answered_op: 0,
-            unknown: 0,
-            turned_down: 0,
         };
         for index in 0..weather.clients {
             let session = clients.session(rng.usize(0..weather.members));

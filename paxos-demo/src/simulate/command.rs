@@ -53,7 +53,7 @@ pub fn simulate(args: &SimulateArgs) -> Result<u8, SimulateError> {
         Some(name) => match name.parse::<Plant>() {
             Ok(plant) => setting.plants = plant.into(),
             Err(error) => {
-                eprintln!("error: {error}");
+                eprintln!("error: {error}; {}", super::PLANT_HINT);
                 return Ok(EXIT_USAGE);
             }
         },
@@ -143,7 +143,6 @@ pub(super) struct Summary {
     pub ops: u64,
     pub answers: u64,
     pub coverage: Coverage,
-    pub events: u64,
     pub virtual_ns: u64,
     /// Of the lowest seed that has one.
     pub violation: Option<Outcome>,
@@ -205,7 +204,6 @@ fn collect(outcomes: &mpsc::Receiver<Outcome>, seeds: u64) -> Summary {
         summary.ops += outcome.ops;
         summary.answers += outcome.answers;
         summary.coverage += outcome.coverage;
-        summary.events += outcome.events;
         summary.virtual_ns += outcome.virtual_ns;
         let lower = summary.violation.as_ref().is_none_or(|known| outcome.seed < known.seed);
         if outcome.violation.is_some() && lower {

@@ -81,9 +81,8 @@ impl World {
         }
         let most = if rng.bool() { weather.stall_ns_max } else { weather.stall_ns_max.min(300 * US) };
         let at = *now + rng.u64(1..=most);
-        trace.line(*now, |line| {
-            let next = run.next_step();
-            line.push_str(&format!("r{node} cpu{cpu} stands before {next} until {:.3} ms", at as f64 / 1e6));
+        trace.line(*now, || {
+            format!("r{node} cpu{cpu} stands before {} until {:.3} ms", run.next_step(), at as f64 / 1e6)
         });
         self.nodes[node].cpus[cpu].planned = true;
         self.plan(at, Happening::Cpu { node, cpu });
@@ -172,10 +171,7 @@ impl World {
         if after.op == before.op {
             return;
         }
-        self.trace.line(self.now, |line| {
-            let (from, to, epoch) = (before.op, after.op, after.epoch);
-            line.push_str(&format!("r{node} cpu{cpu} tail {from} -> {to} in epoch {epoch}"));
-        });
+        trace!(self, "r{node} cpu{cpu} tail {} -> {} in epoch {}", before.op, after.op, after.epoch);
         if let Some(promise) = Promise::of(frame, machine.addr)
             && !machine.kernel.params.log_only
         {

@@ -62,19 +62,15 @@ impl World {
             Fault::Partition => self.partition(node),
             Fault::Clog => {
                 let to = self.rng.usize(0..members);
-                let until = now + self.rng.u64(MS..40 * MS);
-                self.links.clog(node, to, until);
+                self.links[node][to].clogged_until = now + self.rng.u64(MS..40 * MS);
             }
             Fault::Stop => {
                 let until = now + self.rng.u64(MS..40 * MS);
                 trace!(self, "r{node} is stopped until {:.3} ms", until as f64 / 1e6);
                 self.nodes[node].stopped_until = until;
             }
-            Fault::Kill => {
-                if self.may_lose(node) {
-                    self.nodes[node].dies_in = Some(self.rng.u32(0..60));
-                }
-            }
+            Fault::Kill | Fault::Full | Fault::Leave | Fault::Gone if !self.may_lose(node) => {}
+            Fault::Kill => self.nodes[node].dies_in = Some(self.rng.u32(0..60)),
             Fault::PowerLoss
                 if node == 0 && self.weather.durability == Durability::Disk && self.rng.bool() =>
             {
@@ -95,20 +91,16 @@ impl World {
             Fault::Restore => self.copy_or_restore(node),
             Fault::Full => {
                 // With its log on disk it ends at the next write.
-                if self.may_lose(node) {
-                    let until = now + self.rng.u64(MS..100 * MS);
-                    trace!(self, "the disk of r{node} is full until {:.3} ms", until as f64 / 1e6);
-                    self.nodes[node].full_until = until;
-                }
+                let until = now + self.rng.u64(MS..100 * MS);
+                trace!(self, "the disk of r{node} is full until {:.3} ms", until as f64 / 1e6);
+                self.nodes[node].full_until = until;
             }
             Fault::Leave => {
-                if self.may_lose(node) {
-                    trace!(self, "r{node} is asked to leave");
-                    self.nodes[node].leaves_by = Some(self.weather.time_of(node, now) + LEAVE_NS_MAX);
-                }
+                trace!(self, "r{node} is asked to leave");
+                self.nodes[node].leaves_by = Some(self.weather.time_of(node, now) + LEAVE_NS_MAX);
             }
             Fault::Gone => {
-                if self.may_lose(node) && self.may_do_without(node) {
+                if self.may_do_without(node) {
                     self.goes_for_good(node);
                 }
             }
@@ -181,7 +173,7 @@ impl World {
         let has_number = |disk: &Disk| disk.past.founding() != 0;
         let all_have_numbers =
             left.iter().all(|m| has_number(&m.disk) && m.copy.iter().all(|copy| has_number(&copy.disk)));
-        // A quorum of founders without a memory would found the group again, if it were told not to wait for the others.
+        // A quorum of initial voters without a memory would found the group again, if it were told not to wait for the others.
         let founders = self.weather.voters();
         let begins = |machine: &&Machine| !matches!(machine.fate, Fate::Returns | Fate::Gone);
         let begin = self.nodes[..founders].iter().filter(begins).count();
@@ -207,16 +199,13 @@ impl World {
             1 => (1 << node, u32::MAX),
             _ => (1 << node | self.rng.u32(..), u32::MAX),
         };
-        let now = self.now;
-        self.trace.line(now, |line| {
-            let (side, others) = (side & ((1 << members) - 1), others & ((1 << members) - 1));
-            line.push_str(&format!("cut: {side:05b} from {others:05b}, out {out}, back {back}"));
-        });
+        let all = (1 << members) - 1;
+        trace!(self, "cut: {:05b} from {:05b}, out {out}, back {back}", side & all, others & all);
         let is_in = |set: u32, node: usize| set >> node & 1 == 1;
         for from in (0..members).filter(|from| is_in(side, *from)) {
             for to in (0..members).filter(|to| is_in(others, *to) && !is_in(side, *to)) {
                 for (from, to) in [(from, to)].into_iter().filter(|_| out).chain(back.then_some((to, from))) {
-                    self.links.block(from, to, true);
+                    self.links[from][to].blocked = true;
                     self.plan(until, Happening::Mend { from, to });
                 }
             }
@@ -244,10 +233,10 @@ impl World {
     /// The faults are over: all links work, all machines run that are still there.
     pub(super) fn calm_down(&mut self) {
         let now = self.now;
-        self.trace.line(now, |line| line.push_str("--- the faults are over"));
+        trace!(self, "--- the faults are over");
         self.calm = true;
         self.weather.calm();
-        self.links.mend_all();
+        self.links.iter_mut().flatten().for_each(|link| (link.blocked, link.clogged_until) = (false, 0));
         for node in 0..self.nodes.len() {
             let machine = &mut self.nodes[node];
             machine.stopped_until = 0;

@@ -4,6 +4,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use electrode::model::frame::{self, Checksum};
+use electrode::{abi::Header, wire};
+use electrode_replica::wire::{codec, message::Packet, peer::PeerMessage};
 
 /// A frame on its way.
 pub(super) type Frame = Arc<[u8]>;
@@ -19,4 +21,14 @@ pub(super) fn build(from: SocketAddr, to: SocketAddr, datagram: &[u8]) -> Frame 
 /// The datagram in a frame of this simulation: Ethernet, IPv4 without options, UDP.
 pub(super) fn datagram(frame: &[u8]) -> Option<&[u8]> {
     frame.get(42..)
+}
+
+pub(super) fn header(frame: &[u8]) -> Option<Header> {
+    wire::parse(datagram(frame)?).ok().map(|(header, _)| *header)
+}
+
+pub(super) fn peer_message(frame: &[u8]) -> Option<PeerMessage> {
+    let (_, body) = wire::parse(datagram(frame)?).ok()?;
+    let Packet::Peer(bytes) = Packet::parse(body).ok()? else { return None };
+    codec::decode(bytes).ok()
 }

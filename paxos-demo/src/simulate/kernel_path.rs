@@ -16,9 +16,9 @@ use electrode::words::{self, GateState, GateWord};
 
 use super::check::Violation;
 use super::effect::{Killed, effect};
-use super::machine::{Missed, OFFLOADS};
+use super::machine::Missed;
 use super::weather::US;
-use super::world::{Shared, World, lock};
+use super::world::{Shared, lock};
 use electrode_replica::core::log::LogEntry;
 use electrode_replica::core::plant::Plant;
 
@@ -105,7 +105,7 @@ impl SimKernel {
 
 impl FastPath for SimKernel {
     fn appends(&self) -> bool {
-        OFFLOADS.fast_ack
+        true
     }
 
     fn freeze(&mut self) -> Result<()> {
@@ -160,8 +160,7 @@ impl FastPath for SimKernel {
         let frozen = self.peek(|kernel| kernel.gate());
         if frozen.busy {
             let mut world = lock(&self.shared);
-            let World { now, trace, .. } = &mut *world;
-            trace.line(*now, |line| line.push_str(&format!("r{} opens over a busy log", self.node)));
+            trace!(world, "r{} opens over a busy log", self.node);
         }
         let untagged = self.planted(Plant::P13);
         self.at("releasing all", |kernel| {
@@ -289,7 +288,7 @@ impl FastPath for SimKernel {
     }
 
     fn carrier(&self) -> Option<SocketAddr> {
-        OFFLOADS.broadcast.then_some(CARRIER)
+        Some(CARRIER)
     }
 
     fn reached(&self, targets: ReplicaSet) -> ReplicaSet {
@@ -297,7 +296,7 @@ impl FastPath for SimKernel {
     }
 
     fn carriers_met(&self) -> Option<u64> {
-        OFFLOADS.broadcast.then(|| lock(&self.shared).nodes[self.node].carriers)
+        Some(lock(&self.shared).nodes[self.node].carriers)
     }
 
     fn arm(&mut self, wake: Wake) {

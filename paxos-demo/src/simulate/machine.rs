@@ -4,7 +4,6 @@ use std::collections::VecDeque;
 use std::net::SocketAddr;
 
 use electrode::auth;
-use electrode::config::Offloads;
 use electrode::model::params::{BUSY_TRIES, SWAP_TRIES};
 use electrode::model::{Kernel, Params, Plants as KernelPlants, Run};
 use electrode::types::{OpNumber, ReplicaId, View};
@@ -142,9 +141,6 @@ pub(super) struct Machine {
     pub wake_at: u64,
 }
 
-/// Offloads of every replica.
-pub(super) const OFFLOADS: Offloads = Offloads::ALL;
-
 impl Machine {
     pub(super) fn new(id: usize, config: &ClusterConfig, weather: &Weather) -> Self {
         Self {
@@ -227,8 +223,8 @@ pub(super) fn memory(
         incarnation,
         own: config.replicas[id],
         me: ReplicaId(id as u8),
-        offload_fast_ack: OFFLOADS.fast_ack,
-        offload_quorum: OFFLOADS.quorum,
+        offload_fast_ack: true,
+        offload_quorum: true,
         log_only: weather.durability == Durability::Disk,
         lease_required: false,
         authenticated: weather.authenticated,

@@ -33,7 +33,7 @@
 macro_rules! trace {
     ($world:ident, $($text:tt)*) => {{
         let now = $world.now;
-        $world.trace.line(now, |line| line.push_str(&format!($($text)*)))
+        $world.trace.line(now, || format!($($text)*))
     }};
 }
 
@@ -77,3 +77,5 @@ pub use bytecode::Programs;
 pub use check::{Coverage, Violation};
 pub use command::{SimulateError, simulate};
 pub use run::{Outcome, Setting, run_seed};
+
+const PLANT_HINT: &str = "`--plant list` lists them";

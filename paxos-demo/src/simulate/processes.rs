@@ -15,7 +15,7 @@ use super::effect::Killed;
 use super::encoder::SimEncoder;
 use super::kernel_path::SimKernel;
 use super::keys;
-use super::machine::{ANSWERS, Fate, File, OFFLOADS, Process, memory};
+use super::machine::{ANSWERS, Fate, File, Process, memory};
 use super::panics::panic_message;
 use super::storage::SimStorage;
 use super::transport::SimTransport;
@@ -124,7 +124,7 @@ impl World {
         endpoint.keys = self.weather.authenticated.then(|| keys::at_step(self.key_step));
         endpoint.incarnation = incarnation;
         endpoint.peer_incarnation = 0;
-        endpoint.offloads = OFFLOADS;
+        endpoint.offloads = electrode::config::Offloads::ALL;
         endpoint.answers = ANSWERS;
         endpoint.log_slots = config.log_slots;
         endpoint.payload_bytes_max = Some(PAYLOAD_BYTES[1]);

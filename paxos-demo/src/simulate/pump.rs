@@ -26,48 +26,42 @@ pub(super) fn pump(shared: &Shared, until: u64) {
                 drop(world);
                 start(shared, node);
             }
-            other => world.happen(other),
+            Happening::Arrive { node, frame } => world.arrive(node, frame),
+            Happening::ToClient { client, frame } => world.reach_client(client, &frame),
+            Happening::Cpu { node, cpu } => {
+                let Cpu { run, held_until, .. } = &world.nodes[node].cpus[cpu];
+                let held_until = *held_until;
+                if run.is_some() && held_until > world.now {
+                    world.plan(held_until, Happening::Cpu { node, cpu });
+                    continue;
+                }
+                world.nodes[node].cpus[cpu].planned = false;
+                world.run_cpu(node, cpu);
+            }
+            Happening::ClientTimer { client } => world.client_timer(client),
+            Happening::Detach { node, life } => {
+                let machine = &mut world.nodes[node];
+                if machine.life == life {
+                    machine.attached = false;
+                    for cpu in 0..2 {
+                        world.run_cpu(node, cpu);
+                    }
+                }
+            }
+            Happening::Fault(fault) => world.fault(fault),
+            Happening::Mend { from, to } => world.links[from][to].blocked = false,
+            Happening::Synced { node, life } => {
+                if world.nodes[node].life == life {
+                    world.synced(node);
+                }
+            }
+            Happening::Calm => world.calm_down(),
+            Happening::Deadline => world.too_late(),
         }
     }
 }
 
 impl World {
-    fn happen(&mut self, happening: Happening) {
-        match happening {
-            Happening::Arrive { node, frame } => self.arrive(node, frame),
-            Happening::ToClient { client, frame } => self.reach_client(client, &frame),
-            Happening::Cpu { node, cpu } => {
-                let Cpu { run, held_until, .. } = &self.nodes[node].cpus[cpu];
-                let held_until = *held_until;
-                if run.is_some() && held_until > self.now {
-                    return self.plan(held_until, Happening::Cpu { node, cpu });
-                }
-                self.nodes[node].cpus[cpu].planned = false;
-                self.run_cpu(node, cpu);
-            }
-            Happening::ClientTimer { client } => self.client_timer(client),
-            Happening::Detach { node, life } => {
-                let machine = &mut self.nodes[node];
-                if machine.life == life {
-                    machine.attached = false;
-                    for cpu in 0..2 {
-                        self.run_cpu(node, cpu);
-                    }
-                }
-            }
-            Happening::Fault(fault) => self.fault(fault),
-            Happening::Mend { from, to } => self.links.block(from, to, false),
-            Happening::Synced { node, life } => {
-                if self.nodes[node].life == life {
-                    self.synced(node);
-                }
-            }
-            Happening::Calm => self.calm_down(),
-            Happening::Deadline => self.too_late(),
-            Happening::Wake { .. } | Happening::Start { .. } => unreachable!("handled by the pump"),
-        }
-    }
-
     /// Whether this wake-up is still the one that counts, and the process can run.
     fn may_step(&mut self, node: usize, ticket: u64) -> bool {
         let machine = &mut self.nodes[node];

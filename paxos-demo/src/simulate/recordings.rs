@@ -21,7 +21,7 @@ impl World {
             return;
         }
         let kept = Kept { lives: [from, to].map(|node| self.nodes[node].life), frame: frame.clone() };
-        let tape = self.recordings.tape(from, to);
+        let tape = &mut self.links[from][to].tape;
         if tape.first.len() < FIRST_MAX {
             return tape.first.push(kept);
         }
@@ -48,7 +48,7 @@ impl World {
     /// In its order, beginning anywhere.
     fn play(&mut self, from: usize, to: usize) {
         let lives = [from, to].map(|node| self.nodes[node].life);
-        let tape = self.recordings.tape(from, to);
+        let tape = &self.links[from][to].tape;
         let earlier = tape.first.iter().chain(&tape.last).filter(|kept| kept.lives != lives);
         let frames: Vec<Frame> = earlier.map(|kept| kept.frame.clone()).collect();
         if frames.is_empty() {

@@ -2,18 +2,17 @@
 
 use electrode::abi::HEADER_BYTES;
 use electrode::model::frame;
-use electrode::wire;
 
 use super::check::replay::Answer;
 use super::check::ttl::{LOCK_KEY, expiring_key};
 use super::clients::{Client, Clients};
-use super::frame::{Frame, build};
+use super::frame::{Frame, build, peer_message};
 use super::machine::Process;
 use super::weather::{MS, US};
 use super::world::{Happening, World};
 use crate::store::session::{RequestError, Step};
 use crate::store::{COMMAND_HEADER_BYTES, Command, Outcome, Strings, Watched};
-use electrode_replica::wire::{codec, message::Packet, peer::PeerMessage};
+use electrode_replica::wire::peer::PeerMessage;
 
 /// How long the leader stalls at the end of an idle period.
 const STALL_NS: u64 = 40 * MS;
@@ -86,11 +85,8 @@ impl World {
         } else {
             command.encode(&mut client.command).expect("a short key");
         }
-        let command = std::mem::take(&mut client.command);
         let reads_at = self.weather.follower_reads.then(|| self.rng.usize(0..self.weather.members));
-        let Clients { group, all, .. } = &mut self.clients;
-        all[index].session.begin(&group.clone().reading_at(reads_at), &command, now);
-        all[index].command = command;
+        client.session.begin(&self.clients.group.clone().reading_at(reads_at), &client.command, now);
         self.client_send(index);
     }
 
@@ -161,7 +157,7 @@ impl World {
                 trace.mix(&[index as u64, answer.request, answer.after as u64]);
                 if let Some(key) = expiring_key(&answer.command) {
                     if key == LOCK_KEY && matches!(Outcome::parse(&answer.result), Ok(Outcome::Done)) {
-                        trace.line(self.now, |line| line.push_str(&format!("client {index} gets the lock")));
+                        trace.line(self.now, || format!("client {index} gets the lock"));
                         let checked = clients.ttl.granted(clients.all[index].sent_at..self.now);
                         self.violate(checked);
                     }
@@ -174,14 +170,9 @@ impl World {
                 self.pause_client(index);
             }
             Step::Failed(error) => {
-                match error {
-                    RequestError::TryAgain { .. } => self.clients.turned_down += 1,
-                    RequestError::Full => {
-                        self.clients.turned_down += 1;
-                        self.clients.ttl.observe(self.now, self.checker.committed_ops());
-                        self.violate(self.clients.ttl.refused(self.clients.all[index].sent_at));
-                    }
-                    _ => self.clients.unknown += 1,
+                if matches!(error, RequestError::Full) {
+                    self.clients.ttl.observe(self.now, self.checker.committed_ops());
+                    self.violate(self.clients.ttl.refused(self.clients.all[index].sent_at));
                 }
                 let target = self.rng.usize(0..self.weather.members);
                 self.clients.all[index].session = self.clients.session(target);
@@ -212,7 +203,7 @@ impl World {
             return;
         }
         workload.plan_idle_period(self.now);
-        self.trace.line(self.now, |line| line.push_str("an idle period ends"));
+        self.trace.line(self.now, || "an idle period ends".into());
         if workload.rng.u8(0..4) > 0 {
             workload.clock_reports_lost_until = self.now + workload.rng.u64(STALL_NS..4 * STALL_NS);
             for machine in &mut self.nodes {
@@ -225,12 +216,7 @@ impl World {
 
     /// Whether this frame is a clock report that the network drops.
     pub(super) fn loses_clock_report(&self, frame: &[u8]) -> bool {
-        let message = || {
-            let (_, body) = wire::parse(super::frame::datagram(frame)?).ok()?;
-            let Packet::Peer(bytes) = Packet::parse(body).ok()? else { return None };
-            codec::decode(bytes).ok()
-        };
         self.clients.expiry.as_ref().is_some_and(|workload| self.now < workload.clock_reports_lost_until)
-            && matches!(message(), Some(PeerMessage::Host { .. }))
+            && matches!(peer_message(frame), Some(PeerMessage::Host { .. }))
     }
 }

@@ -82,7 +82,7 @@ pub(super) fn run_in(mut weather: Weather, rng: Rng, seed: u64, setting: &Settin
     let expiry = weather.expiry.then(|| ExpiryWorkload::new(seed, &mut weather));
     let config = cluster_config(&weather);
     let mut trace = Trace::new(setting.trace);
-    trace.line(0, |line| line.push_str(&format!("seed {seed}: {weather:?}")));
+    trace.line(0, || format!("seed {seed}: {weather:?}"));
     let mut world = World::new(rng, weather, setting.plants, setting.programs, config, trace, pump);
     world.seed = seed;
     world.clients.expiry = expiry;

@@ -2,13 +2,11 @@
 
 use std::net::SocketAddr;
 
-use electrode::abi::{Header, Kind};
-use electrode::wire;
+use electrode::abi::Kind;
 
-use super::frame::{Frame, datagram};
+use super::frame::{Frame, header, peer_message};
 use crate::store::session::Group;
 use electrode_replica::node::config::ClusterConfig;
-use electrode_replica::wire::{codec, message::Packet};
 
 /// Links between replicas; `None`: any.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
@@ -91,15 +89,6 @@ impl Stage {
         self.asked.iter().find(|asked| asked.name == name).expect("the script knows its requests")
     }
 
-    /// Session of a request.
-    pub(super) fn client(&self, name: &str) -> u64 {
-        self.asked(name).client
-    }
-
-    pub(super) fn is_answered(&self, name: &str) -> bool {
-        self.asked(name).answered
-    }
-
     /// What stands in every packet that carries this request.
     pub(super) fn mark(name: &str) -> Vec<u8> {
         format!("<story {name}>").into_bytes()
@@ -158,21 +147,11 @@ impl Link {
     }
 }
 
-pub(super) fn header(frame: &[u8]) -> Option<Header> {
-    wire::parse(datagram(frame)?).ok().map(|(header, _)| *header)
-}
-
 /// The kind of a packet, as stories call it.
 fn kind_of(frame: &[u8]) -> Option<String> {
-    let (header, body) = wire::parse(datagram(frame)?).ok()?;
-    Some(match header.kind()? {
-        Kind::Message => match Packet::parse(body).ok()? {
-            Packet::Peer(bytes) => {
-                let text = format!("{:?}", codec::decode(bytes).ok()?);
-                text.split(|c: char| !c.is_alphanumeric()).next()?.to_owned()
-            }
-            _ => return None,
-        },
+    let text = match header(frame)?.kind()? {
+        Kind::Message => format!("{:?}", peer_message(frame)?),
         kind => format!("{kind:?}"),
-    })
+    };
+    text.split(|c: char| !c.is_alphanumeric()).next().map(str::to_owned)
 }

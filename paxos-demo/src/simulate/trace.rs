@@ -1,6 +1,6 @@
 //! What happened, as a hash always and as text on demand.
 
-use std::fmt::Write;
+use std::hash::Hasher;
 
 /// The record of one run.
 #[derive(Debug)]
@@ -24,12 +24,9 @@ impl Trace {
     }
 
     /// Adds a line, if lines are wanted.
-    pub(super) fn line(&mut self, now: u64, text: impl FnOnce(&mut String)) {
+    pub(super) fn line(&mut self, now: u64, text: impl FnOnce() -> String) {
         if let Some(lines) = &mut self.lines {
-            let mut line = String::new();
-            let _ = write!(line, "{:>12.6} ms  ", now as f64 / 1e6);
-            text(&mut line);
-            lines.push(line);
+            lines.push(format!("{:>12.6} ms  {}", now as f64 / 1e6, text()));
         }
     }
 
@@ -45,5 +42,26 @@ impl Trace {
 
     pub(super) fn take_lines(&mut self) -> Vec<String> {
         self.lines.take().unwrap_or_default()
+    }
+}
+
+/// A hash that is the same everywhere and takes a word at a time: it goes over a few kilobytes with every packet.
+pub(super) struct Words(pub u64);
+
+impl Hasher for Words {
+    fn write(&mut self, bytes: &[u8]) {
+        for chunk in bytes.chunks(8) {
+            let mut word = [0; 8];
+            word[..chunk.len()].copy_from_slice(chunk);
+            self.write_u64(u64::from_le_bytes(word));
+        }
+    }
+
+    fn write_u64(&mut self, word: u64) {
+        self.0 = (self.0 ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29);
+    }
+
+    fn finish(&self) -> u64 {
+        self.0
     }
 }

@@ -13,7 +13,7 @@ use electrode::simulation::{Answering, FastPath, Heard, Logged, Opening, RoundSl
 use electrode::types::{Epoch, OpNumber, ReplicaId, ReplicaSet};
 
 use super::effect::effect;
-use super::world::{Shared, World, lock};
+use super::world::{Shared, lock};
 
 pub(super) struct WatchedPath {
     pub shared: Shared,
@@ -66,8 +66,7 @@ impl FastPath for WatchedPath {
             }
             path.open(opening)?;
             let mut world = lock(&shared);
-            let World { now, trace, .. } = &mut *world;
-            trace.line(*now, |line| line.push_str(&format!("r{node} opens {opening:?}")));
+            trace!(world, "r{node} opens {opening:?}");
             Ok(())
         })
     }

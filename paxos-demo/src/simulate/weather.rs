@@ -13,7 +13,7 @@ pub(super) const US: u64 = 1_000;
 pub(super) const MS: u64 = 1_000_000;
 
 /// One in so many; zero: never.
-#[derive(Copy, Clone, Debug, PartialEq, Eq)]
+#[derive(Copy, Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Odds(u32);
 
 impl Odds {
@@ -32,68 +32,8 @@ const DRIFT: u64 = 100;
 
 const YEAR_MS: i64 = 365 * 86_400_000;
 
-/// What most seeds are without. It is drawn apart, so that those keep their course whatever is added here.
-struct Rare {
-    /// Sizes with another quorum arithmetic: no minority at all, an even group, and a large one.
-    members: Option<usize>,
-    encode_ns_max: u64,
-    gone_every_ns: u64,
-    authenticated: bool,
-    playback_every_ns: u64,
-    leave_every_ns: u64,
-    restore_every_ns: u64,
-    wrong_clock: Option<(usize, i64)>,
-    full_every_ns: u64,
-    /// What would be on disk is in files, and in the kernel.
-    unsynced: bool,
-    /// So many of the members have no vote.
-    observers: usize,
-    vote_every_ns: u64,
-    watches: bool,
-    grows: bool,
-    fast_clocks: Option<u32>,
-    jumbo: bool,
-    follower_reads: bool,
-    /// Where no clocks are drawn: one is slow, as a leader's has to be for its lease to outlast the others' vows.
-    slow_clock: Option<usize>,
-}
-
-impl Rare {
-    fn draw(rng: &mut Rng) -> Self {
-        Self {
-            members: match rng.u8(0..24) {
-                0..3 => Some(2),
-                3..6 => Some(4),
-                6 => Some(7),
-                _ => None,
-            },
-            encode_ns_max: [0, 0, 0, MS, 20 * MS, 200 * MS][rng.usize(0..6)],
-            gone_every_ns: [0, 0, 0, 0, 300 * MS, 1500 * MS][rng.usize(0..6)],
-            authenticated: rng.u8(0..3) == 0,
-            playback_every_ns: [0, 0, 0, 10 * MS, 20 * MS, 80 * MS][rng.usize(0..6)],
-            leave_every_ns: [0, 0, 0, 100 * MS, 400 * MS][rng.usize(0..5)],
-            restore_every_ns: [0, 0, 0, 100 * MS, 400 * MS][rng.usize(0..5)],
-            wrong_clock: match rng.u8(0..6) {
-                0 => Some((rng.usize(0..2), YEAR_MS)),
-                1 => Some((rng.usize(0..2), -YEAR_MS)),
-                _ => None,
-            },
-            unsynced: rng.u8(0..3) == 0,
-            full_every_ns: [0, 0, 0, 100 * MS, 400 * MS][rng.usize(0..5)],
-            observers: [0, 0, 0, 0, 0, 1, 1, 2][rng.usize(0..8)],
-            vote_every_ns: [0, 0, 0, 60 * MS, 200 * MS][rng.usize(0..5)],
-            watches: rng.u8(0..5) == 0,
-            grows: rng.u8(0..3) > 0,
-            fast_clocks: (rng.u8(0..4) == 0).then_some(rng.u32(..)),
-            jumbo: rng.u8(0..6) == 0,
-            follower_reads: rng.u8(0..4) == 0,
-            slow_clock: (rng.u8(0..3) > 0).then_some(rng.usize(..)),
-        }
-    }
-}
-
 /// How soon a replica acts on silence.
-#[derive(Copy, Clone, Debug)]
+#[derive(Copy, Clone, Debug, Default)]
 pub(super) struct Times {
     pub heartbeat_ns: u64,
     pub resend_ns: u64,
@@ -102,7 +42,7 @@ pub(super) struct Times {
 }
 
 /// What a seed draws, and the times that all seeds share.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Weather {
     pub times: Times,
     pub members: usize,
@@ -186,6 +126,40 @@ pub(super) struct Weather {
 }
 
 impl Weather {
+    /// Draws what most seeds are without. It has its own generator, so that those keep their course whatever is added here.
+    fn draw_rare(rng: &mut Rng, usual_members: usize) -> Self {
+        Self {
+            // Sizes with another quorum arithmetic: no minority at all, an even group, and a large one.
+            members: match rng.u8(0..24) {
+                0..3 => 2,
+                3..6 => 4,
+                6 => 7,
+                _ => usual_members,
+            },
+            encode_ns_max: [0, 0, 0, MS, 20 * MS, 200 * MS][rng.usize(0..6)],
+            gone_every_ns: [0, 0, 0, 0, 300 * MS, 1500 * MS][rng.usize(0..6)],
+            authenticated: rng.u8(0..3) == 0,
+            playback_every_ns: [0, 0, 0, 10 * MS, 20 * MS, 80 * MS][rng.usize(0..6)],
+            leave_every_ns: [0, 0, 0, 100 * MS, 400 * MS][rng.usize(0..5)],
+            restore_every_ns: [0, 0, 0, 100 * MS, 400 * MS][rng.usize(0..5)],
+            wrong_clock: match rng.u8(0..6) {
+                0 => Some((rng.usize(0..2), YEAR_MS)),
+                1 => Some((rng.usize(0..2), -YEAR_MS)),
+                _ => None,
+            },
+            durability: if rng.u8(0..3) == 0 { Durability::Process } else { Durability::Disk },
+            full_every_ns: [0, 0, 0, 100 * MS, 400 * MS][rng.usize(0..5)],
+            observers: [0, 0, 0, 0, 0, 1, 1, 2][rng.usize(0..8)],
+            vote_every_ns: [0, 0, 0, 60 * MS, 200 * MS][rng.usize(0..5)],
+            watches: rng.u8(0..5) == 0,
+            grows: rng.u8(0..3) > 0,
+            fast_clocks: (rng.u8(0..4) == 0).then_some(rng.u32(..)),
+            jumbo: rng.u8(0..6) == 0,
+            follower_reads: rng.u8(0..4) == 0,
+            ..Self::default()
+        }
+    }
+
     pub(super) fn draw(rng: &mut Rng, members: Option<usize>, durability: Option<Durability>) -> Self {
         let pick = |rng: &mut Rng, of: &[u32]| Odds(of[rng.usize(0..of.len())]);
         // Each fault is there in about two seeds of three.
@@ -196,10 +170,11 @@ impl Weather {
         // Values of several ops, in one seed of six; the others are as they are without.
         let large = Rng::with_seed(!rng.clone().u64(..)).u8(0..6) == 0;
         // Likewise: seeds in which none of this is drawn keep their course.
-        let rare = Rare::draw(&mut Rng::with_seed(rng.clone().u64(..).rotate_left(32)));
-        let often_drawn = [3, 3, 5][rng.usize(0..3)];
-        let drawn = rare.members.unwrap_or(often_drawn);
-        let on_disk = if rare.unsynced { Durability::Process } else { Durability::Disk };
+        let rare_rng = &mut Rng::with_seed(rng.clone().u64(..).rotate_left(32));
+        let rare = Self::draw_rare(rare_rng, [3, 3, 5][rng.usize(0..3)]);
+        let size = members.unwrap_or(rare.members);
+        // Where no clocks are drawn, one is slow, as a leader's has to be for its lease to outlast the others' grants.
+        let slow_clock = (rare_rng.u8(0..3) > 0).then_some(rare_rng.usize(..) % size);
         Self {
             times: Times {
                 heartbeat_ns: 3 * MS,
@@ -207,11 +182,10 @@ impl Weather {
                 leader_timeout_ns: 9 * MS,
                 view_change_timeout_ns: 15 * MS,
             },
-            members: members.unwrap_or(drawn),
+            members: size,
             // Whoever asks for so many wants them all to vote.
-            observers: if members.is_some() { 0 } else { rare.observers.min(drawn - 2) },
-            durability: durability.unwrap_or([Durability::Memory, on_disk][rng.usize(0..2)]),
-            authenticated: rare.authenticated,
+            observers: if members.is_some() { 0 } else { rare.observers.min(size - 2) },
+            durability: durability.unwrap_or([Durability::Memory, rare.durability][rng.usize(0..2)]),
             clients: rng.usize(1..7),
             log_slots: [4, 4, 8, 16][rng.usize(0..4)],
             quorum_window: [8, 16, 32][rng.usize(0..3)],
@@ -233,21 +207,10 @@ impl Weather {
             kill_every_ns: often(rng, &[60, 150, 400]),
             power_loss_every_ns: often(rng, &[150, 400]),
             stop_every_ns: often(rng, &[30, 120]),
-            gone_every_ns: rare.gone_every_ns,
-            playback_every_ns: rare.playback_every_ns,
-            leave_every_ns: rare.leave_every_ns,
-            restore_every_ns: rare.restore_every_ns,
-            full_every_ns: rare.full_every_ns,
-            vote_every_ns: rare.vote_every_ns,
             // They could not while a member is missing that may be of that release.
             grows: rare.grows && rare.vote_every_ns > 0,
             watches: rare.watches && rare.gone_every_ns == 0,
-            wrong_clock: rare.wrong_clock,
-            fast_clocks: rare
-                .fast_clocks
-                .or(rare.slow_clock.map(|slow| !(1 << (slow % members.unwrap_or(drawn))))),
-            jumbo: rare.jumbo,
-            follower_reads: rare.follower_reads,
+            fast_clocks: rare.fast_clocks.or(slow_clock.map(|slow| !(1 << slow))),
             expiry: false,
             away_ns_max: [5 * MS, 60 * MS, 300 * MS][rng.usize(0..3)],
             interrupt: pick(rng, &[0, 400, 100, 30]),
@@ -260,7 +223,7 @@ impl Weather {
             socket_loses: pick(rng, &[0, 100, 20]),
             socket_room: [4, 16, 256][rng.usize(0..3)],
             fsync_ns_max: [100 * US, 2 * MS, 20 * MS][rng.usize(0..3)],
-            encode_ns_max: rare.encode_ns_max,
+            ..rare
         }
     }
 
@@ -291,12 +254,7 @@ impl Weather {
 
     /// The faults are over: what is left is a machine that works, and whoever plays back what it recorded.
     pub(super) fn calm(&mut self) {
-        let Self { members, observers, durability, authenticated, .. } = *self;
         *self = Self {
-            members,
-            observers,
-            durability,
-            authenticated,
             loss: Odds::NEVER,
             duplicate: Odds::NEVER,
             overtake: Odds::NEVER,

@@ -3,7 +3,7 @@
 //! Both leave the same behind, frame for frame, and everything that they leave goes into the trace: what became of
 //! the frame, and all of kernel memory.
 
-use std::hash::{Hash, Hasher};
+use std::hash::Hash;
 
 use electrode::abi::Verdict;
 use electrode::model::{Action, Control, Kernel, Outcome};
@@ -11,6 +11,7 @@ use electrode::words::GateState;
 
 use super::bytecode;
 use super::machine::Machine;
+use super::trace::Words;
 use super::world::World;
 
 /// All of a memory goes into the trace as often.
@@ -138,25 +139,4 @@ fn describe(kernel: &Kernel) -> String {
         control.ring_at_commit,
         control.ring_on_quorum,
     )
-}
-
-/// A hash that is the same everywhere and takes a word at a time: it goes over a few kilobytes with every packet.
-struct Words(u64);
-
-impl Hasher for Words {
-    fn write(&mut self, bytes: &[u8]) {
-        for chunk in bytes.chunks(8) {
-            let mut word = [0; 8];
-            word[..chunk.len()].copy_from_slice(chunk);
-            self.write_u64(u64::from_le_bytes(word));
-        }
-    }
-
-    fn write_u64(&mut self, word: u64) {
-        self.0 = (self.0 ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29);
-    }
-
-    fn finish(&self) -> u64 {
-        self.0
-    }
 }

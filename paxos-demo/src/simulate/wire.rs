@@ -1,5 +1,6 @@
 //! The wire: who reaches whom, and what happens to a frame on its way.
 
+use std::hash::Hasher;
 use std::net::SocketAddr;
 
 use electrode::abi::{HEADER_BYTES, Header, Kind};
@@ -9,8 +10,9 @@ use electrode::wire;
 use zerocopy::{FromBytes, IntoBytes};
 
 use super::check::Promise;
-use super::frame::{Frame, build, datagram};
+use super::frame::{Frame, build, header};
 use super::keys;
+use super::trace::Words;
 use super::weather::{MS, US};
 use super::world::{Happening, World};
 use electrode_replica::wire::codec;
@@ -65,11 +67,10 @@ impl World {
         }
         self.remember(to, &frame);
         self.record(from, to, &frame);
-        let index = self.links.index(from, to);
-        if self.links.blocked[index] || self.loses_clock_report(&frame) {
+        if self.links[from][to].blocked || self.loses_clock_report(&frame) {
             return;
         }
-        let clogged = self.links.clogged_until[index];
+        let clogged = self.links[from][to].clogged_until;
         for at in self.arrivals() {
             let at = if at < clogged { clogged + self.rng.u64(0..50 * US) } else { at };
             self.plan(at, Happening::Arrive { node: to, frame: frame.clone() });
@@ -224,7 +225,7 @@ fn destination(frame: &[u8]) -> Option<SocketAddr> {
 
 /// What a leader's frame says to be committed.
 fn claimed_commit(frame: &[u8]) -> Option<OpNumber> {
-    let (header, _) = wire::parse(datagram(frame)?).ok()?;
+    let header = header(frame)?;
     matches!(header.kind(), Some(Kind::Prepare | Kind::Commit)).then(|| header.commit())
 }
 
@@ -249,9 +250,7 @@ pub(super) fn describe_message(body: &[u8]) -> String {
 }
 
 fn sum(bytes: &[u8]) -> u64 {
-    bytes.chunks(8).fold(0, |sum: u64, chunk| {
-        let mut word = [0; 8];
-        word[..chunk.len()].copy_from_slice(chunk);
-        (sum ^ u64::from_le_bytes(word)).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(29)
-    })
+    let mut words = Words(0);
+    words.write(bytes);
+    words.finish()
 }

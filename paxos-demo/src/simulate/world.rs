@@ -13,7 +13,7 @@ use super::bytecode::Programs;
 use super::check::{Checker, Violation};
 use super::clients::Clients;
 use super::frame::Frame;
-use super::links::{Links, Recordings};
+use super::links::LinkState;
 use super::machine::Machine;
 use super::stage::Stage;
 use super::trace::Trace;
@@ -113,11 +113,10 @@ pub(super) struct World {
     queue: BTreeMap<(u64, u64), Happening>,
     sequence: u64,
     pub nodes: Vec<Machine>,
-    pub links: Links,
+    /// By sender, then by receiver.
+    pub links: Vec<Vec<LinkState>>,
     /// Frames that were seen on the wire lately, for those who forge and replay.
     pub seen: VecDeque<(usize, Frame)>,
-    /// What was said on each link, for those who play it back.
-    pub recordings: Recordings,
     pub clients: Clients,
     pub checker: Checker,
     /// How often programs came to each verdict.
@@ -156,8 +155,7 @@ impl World {
             seed: 0,
             clock: Arc::default(),
             rng,
-            links: Links::new(weather.members),
-            recordings: Recordings::new(weather.members),
+            links: vec![vec![LinkState::default(); weather.members]; weather.members],
             checker: Checker::new(weather.members, weather.voters(), weather.durability),
             verdicts: BTreeMap::new(),
             weather,

@@ -116,7 +116,7 @@ impl fmt::Display for Plant {
 
 /// A name that is none.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("unknown planted bug `{0}`; `--plant list` lists them")]
+#[error("unknown planted bug `{0}`")]
 pub struct UnknownPlant(pub String);
 
 impl FromStr for Plant {

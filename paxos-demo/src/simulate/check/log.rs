@@ -143,7 +143,7 @@ impl Checker {
 
     /// C2: an ack is promised.
     pub(in super::super) fn promised(&mut self, node: usize, promise: Promise, kernel: &Kernel) -> Checked {
-        let Promise { view, op, .. } = promise;
+        let Promise { view, op } = promise;
         let Some(order) = self.orders.get(&view) else {
             let what = format!("acknowledges op {op} in view {view}, which nobody leads");
             return Err(Violation::new("C2", node, what));

@@ -72,7 +72,6 @@ type Checked = Result<(), Violation>;
 pub(super) struct Promise {
     pub view: View,
     pub op: OpNumber,
-    pub incarnation: u32,
 }
 
 impl Promise {
@@ -80,21 +79,13 @@ impl Promise {
     pub(super) fn of(bytes: &[u8], own: SocketAddr) -> Option<Self> {
         let datagram = frame::parse(bytes, own).ok()?;
         let (header, _) = wire::parse(datagram.payload(bytes)).ok()?;
-        (header.kind() == Some(Kind::Prepare)).then_some(Self {
-            view: header.view(),
-            op: header.last(),
-            incarnation: 0,
-        })
+        (header.kind() == Some(Kind::Prepare)).then_some(Self { view: header.view(), op: header.last() })
     }
 
     /// What a frame acknowledges, if it does.
     pub(super) fn in_ack(frame: &[u8]) -> Option<Self> {
-        let (header, _) = wire::parse(super::frame::datagram(frame)?).ok()?;
-        (header.kind() == Some(Kind::PrepareOk)).then_some(Self {
-            view: header.view(),
-            op: header.last(),
-            incarnation: header.incarnation.get(),
-        })
+        let header = super::frame::header(frame)?;
+        (header.kind() == Some(Kind::PrepareOk)).then_some(Self { view: header.view(), op: header.last() })
     }
 }
 
@@ -150,7 +141,7 @@ impl std::ops::AddAssign for Coverage {
 }
 
 /// Everything that checkers know.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Checker {
     pub coverage: Coverage,
     members: usize,
@@ -171,17 +162,7 @@ pub(super) struct Checker {
 
 impl Checker {
     pub(super) fn new(members: usize, founders: usize, durability: Durability) -> Self {
-        Self {
-            coverage: Coverage::default(),
-            members,
-            founders,
-            elections: BTreeMap::new(),
-            durability,
-            witnesses: (0..members).map(|_| Witness::default()).collect(),
-            orders: BTreeMap::new(),
-            acks: BTreeMap::new(),
-            committed: Vec::new(),
-            contents: BTreeMap::new(),
-        }
+        let witnesses = (0..members).map(|_| Witness::default()).collect();
+        Self { members, founders, durability, witnesses, ..Self::default() }
     }
 }

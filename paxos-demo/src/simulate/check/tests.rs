@@ -111,7 +111,7 @@ fn one_op() -> Checker {
         checker.opens(node, node == 0, View(0), OpNumber(0), &disk).expect("the group forms");
     }
     checker.prepared(0, OpNumber(1), &payload(1)).expect("the first op");
-    let promise = Promise { view: View(0), op: OpNumber(1), incarnation: 1 };
+    let promise = Promise { view: View(0), op: OpNumber(1) };
     checker.acked(2, promise, None).expect("mode memory");
     checker
 }

@@ -8,8 +8,8 @@ use electrode::wire;
 use zerocopy::IntoBytes;
 
 use super::super::check::replay::Answer;
-use super::super::frame::{Frame, build, datagram};
-use super::super::stage::{Asked, Link, Packed, Rule, Stage, Stall, What, header};
+use super::super::frame::{Frame, build, datagram, header};
+use super::super::stage::{Asked, Link, Packed, Rule, Stage, Stall, What};
 use super::super::weather::US;
 use super::super::world::{Happening, World};
 use crate::store::Command;
@@ -26,9 +26,12 @@ impl World {
         self.stage.as_mut().expect("only stories ask")
     }
 
+    fn travel(&mut self, to: usize, frame: Frame) {
+        self.plan(self.now + TRAVEL_NS, Happening::Arrive { node: to, frame });
+    }
+
     /// A packet leaves for another replica.
     pub(in super::super) fn staged_carry(&mut self, from: usize, to: usize, frame: Frame) {
-        let at = self.now + TRAVEL_NS;
         let (now, lives) = (self.now, [from, to].map(|node| self.nodes[node].life));
         let stage = self.stage();
         let packed = Packed { from, to, at: now, lives, frame };
@@ -42,7 +45,7 @@ impl World {
         if kept && !lost {
             stage.held.push(packed);
         } else if !lost {
-            self.plan(at, Happening::Arrive { node: to, frame: packed.frame });
+            self.travel(to, packed.frame);
         }
     }
 
@@ -50,13 +53,9 @@ impl World {
     pub(super) fn release(&mut self, link: Link) {
         let stage = self.stage();
         stage.rules.retain(|rule| !(rule.hold && link.has(rule.from, rule.to)));
-        let (free, held) =
-            std::mem::take(&mut stage.held).into_iter().partition(|packed| link.has(packed.from, packed.to));
-        stage.held = held;
-        let at = self.now + TRAVEL_NS;
-        let free: Vec<Packed> = free;
+        let free: Vec<_> = stage.held.extract_if(.., |packed| link.has(packed.from, packed.to)).collect();
         for Packed { to, frame, .. } in free {
-            self.plan(at, Happening::Arrive { node: to, frame });
+            self.travel(to, frame);
         }
     }
 
@@ -71,8 +70,7 @@ impl World {
     pub(super) fn repeat(&mut self, from: usize, to: usize, what: &What) -> Result<(), String> {
         let seen = self.stage().last_seen(from, to, what).ok_or("no such packet was seen on this link")?;
         let frame = seen.frame.clone();
-        let at = self.now + TRAVEL_NS;
-        self.plan(at, Happening::Arrive { node: to, frame });
+        self.travel(to, frame);
         Ok(())
     }
 
@@ -109,8 +107,7 @@ impl World {
             wire::prepare_ok(&prepare, ReplicaId(from as u8), life, prepare.last()).as_bytes().to_vec()
         };
         let frame = build(STRANGER, self.nodes[to].addr, &payload);
-        let at = self.now + TRAVEL_NS;
-        self.plan(at, Happening::Arrive { node: to, frame });
+        self.travel(to, frame);
         Ok(())
     }
 
@@ -118,9 +115,8 @@ impl World {
     pub(super) fn propose(&mut self, to: usize, name: &str) {
         let stage = self.stage();
         let number = stage.asked.len() as u8 + 1;
-        let mut command = Vec::new();
         let value = Stage::mark(name);
-        Command::Set { key: name.as_bytes(), value: &value }.encode(&mut command).expect("a short key");
+        let command = Command::Set { key: name.as_bytes(), value: &value }.encoded().expect("a short key");
         stage.asked.push(Asked {
             name: name.to_owned(),
             addr: ([10, 2, 0, number], 9000).into(),
@@ -139,8 +135,7 @@ impl World {
         let request = ClientRequest { client: *client, request: 1, attempt: 1, command };
         stage.group.encode_request(&request, &mut packet);
         let frame = build(addr, self.nodes[to].addr, &packet);
-        let at = self.now + TRAVEL_NS;
-        self.plan(at, Happening::Arrive { node: to, frame });
+        self.travel(to, frame);
     }
 
     /// A packet leaves for somebody who is no replica: maybe a client of the story.
@@ -149,7 +144,7 @@ impl World {
         let Some(asked) = stage.asked.iter_mut().find(|asked| asked.addr == to) else { return };
         let Ok(datagram) = frame::parse(bytes, to) else { return };
         let Some(reply) = stage.group.parse_reply(datagram.payload(bytes)) else { return };
-        trace.line(*now, |line| line.push_str(&format!("`{}` is answered: {:?}", asked.name, reply.status)));
+        trace.line(*now, || format!("`{}` is answered: {:?}", asked.name, reply.status));
         if reply.status != ReplyStatus::Ok || reply.client != asked.client {
             return;
         }

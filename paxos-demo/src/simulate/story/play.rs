@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 
 use fastrand::Rng;
 
-use super::script::{Command, Expect, Line, Role};
+use super::script::{Command, Expect, Line};
 use super::{Spoiled, Story, Told};
 use crate::simulate::bytecode::Programs;
 use crate::simulate::check::Checker;
@@ -275,9 +275,7 @@ impl World {
     /// The data directories of these replicas are wiped, and they are told that this is a first life. What was promised before
     /// binds nobody, so those who check forget it, too. Lives are counted on: as by a clock.
     fn found_anew(&mut self, founders: &[usize]) -> Result<(), String> {
-        if let Some(node) = self.nodes.iter().position(|machine| !matches!(machine.process, Process::Dead)) {
-            return Err(format!("replica {node} runs"));
-        }
+        (0..self.nodes.len()).try_for_each(|node| self.dead(node).map(drop))?;
         for (node, machine) in self.nodes.iter_mut().enumerate() {
             if founders.contains(&node) {
                 machine.disk = Disk::default();
@@ -294,25 +292,19 @@ impl World {
         let (holds, found) = match expect {
             Expect::Role { node, role } => {
                 let status = self.status(*node)?;
-                let expected = match role {
-                    Role::Leads => RoleName::Leader,
-                    Role::Follows => RoleName::Follower,
-                    Role::Recovers => RoleName::Recovering,
-                    Role::ChangesView => RoleName::ViewChange,
-                };
-                (status.role == expected, format!("it is {:?} in view {}", status.role, status.view))
+                (status.role == *role, format!("it is {:?} in view {}", status.role, status.view))
             }
             Expect::View { node, view } => {
                 let status = self.status(*node)?;
                 (status.view.0 == *view, format!("it is {:?} in view {}", status.role, status.view))
             }
             Expect::Holds { node, name, holds } => {
-                let client = self.stage.as_ref().map_or(0, |stage| stage.client(name));
+                let client = self.stage.as_ref().map_or(0, |stage| stage.asked(name).client);
                 let found = self.checker.holds(*node, client, &self.nodes[*node].kernel);
                 (found == *holds, if found { "it holds it" } else { "it lacks it" }.to_owned())
             }
             Expect::Answered { name, answered } => {
-                let found = self.stage.as_ref().is_some_and(|stage| stage.is_answered(name));
+                let found = self.stage.as_ref().is_some_and(|stage| stage.asked(name).answered);
                 (found == *answered, if found { "it was answered" } else { "it is open" }.to_owned())
             }
             Expect::Voter { node, votes } => {
@@ -320,7 +312,7 @@ impl World {
                 (found == *votes, if found { "it is a voter" } else { "it is a learner" }.to_owned())
             }
             Expect::CommittedOnce { name } => {
-                let client = self.stage.as_ref().map_or(0, |stage| stage.client(name));
+                let client = self.stage.as_ref().map_or(0, |stage| stage.asked(name).client);
                 let times = self.checker.committed.iter().filter(|op| op.client == client).count();
                 (times == 1, format!("it is {times} times in the committed log"))
             }

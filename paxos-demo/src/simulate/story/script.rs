@@ -1,7 +1,9 @@
 //! The words of a story. `tests/scripts/README.md` is their reference.
 
 use super::{Story, StoryError};
+use crate::simulate::PLANT_HINT;
 use crate::simulate::stage::{Link, What};
+use electrode_replica::Role;
 use electrode_replica::core::plant::Plant;
 
 /// Kinds of packets that a story may speak of: those of the wire, and the messages between replicas.
@@ -126,14 +128,6 @@ pub(super) enum Expect {
     Voter { node: usize, votes: bool },
 }
 
-#[derive(Copy, Clone, Debug, PartialEq, Eq)]
-pub(super) enum Role {
-    Leads,
-    Follows,
-    Recovers,
-    ChangesView,
-}
-
 /// Reads a whole story.
 pub(super) fn parse(text: &str) -> Result<Story, StoryError> {
     let mut plant = None;
@@ -144,41 +138,30 @@ pub(super) fn parse(text: &str) -> Result<Story, StoryError> {
         let text = text.split('#').next().unwrap_or_default().trim();
         let words: Vec<_> = text.split_whitespace().collect();
         let wrong = |what: String| StoryError { line, what };
-        let head = match words[..] {
+        match words[..] {
             [] => continue,
-            ["plant:", name] => {
-                plant = Some(name.parse().map_err(|e| wrong(format!("{e}")))?);
-                true
-            }
+            ["plant:", name] => plant = Some(name.parse().map_err(|e| wrong(format!("{e}; {PLANT_HINT}")))?),
             ["replicas", n] => {
                 story.replicas = number(n)
                     .filter(|n| (3..=7).contains(n))
                     .ok_or_else(|| wrong("3 to 7 replicas".into()))?;
-                true
             }
             ["slots", n] => {
                 let slots = number(n).filter(|n: &u32| n.is_power_of_two());
                 story.slots =
                     slots.ok_or_else(|| wrong("the number of slots must be a power of two".into()))?;
-                true
             }
-            ["disk"] => {
-                story.disk = true;
-                true
+            ["disk"] => story.disk = true,
+            ["keys"] => story.keys = true,
+            _ => {
+                let command =
+                    Words { replicas: story.replicas, known: &mut known }.command(&words).map_err(wrong)?;
+                story.lines.push(Line { number: line, text: text.to_owned(), command });
+                continue;
             }
-            ["keys"] => {
-                story.keys = true;
-                true
-            }
-            _ => false,
-        };
-        if head && !story.lines.is_empty() {
-            return Err(wrong("settings must precede the scenario's steps".into()));
         }
-        if !head {
-            let command =
-                Words { replicas: story.replicas, known: &mut known }.command(&words).map_err(wrong)?;
-            story.lines.push(Line { number: line, text: text.to_owned(), command });
+        if !story.lines.is_empty() {
+            return Err(wrong("settings must precede the scenario's steps".into()));
         }
     }
     let end = text.lines().count();
@@ -266,10 +249,10 @@ impl Words<'_> {
             Ok(Expect::Holds { node: self.node(node)?, name: self.request(name)?, holds })
         };
         match *words {
-            [node, "leads"] => role(node, Role::Leads),
-            [node, "follows"] => role(node, Role::Follows),
-            [node, "recovers"] => role(node, Role::Recovers),
-            [node, "changes", "view"] => role(node, Role::ChangesView),
+            [node, "leads"] => role(node, Role::Leader),
+            [node, "follows"] => role(node, Role::Follower),
+            [node, "recovers"] => role(node, Role::Recovering),
+            [node, "changes", "view"] => role(node, Role::ViewChange),
             [node, "view", view] => {
                 let view = number(view).ok_or_else(|| format!("`{view}` is not a view number"))?;
                 Ok(Expect::View { node: self.node(node)?, view })
