@@ -4,7 +4,7 @@
 use std::process;
 use std::time::Duration;
 
-use crate::common::{alive, children, privileged, program, signal, wait_for};
+use crate::common::{alive, children, patient, privileged, program, signal, wait_for};
 use clap::Parser;
 use electrode::fabric::LinkFaults;
 use electrode::inspect::{ObjectKind, still_loaded};
@@ -60,25 +60,34 @@ fn a_short_soak_finds_nothing() {
     }
 }
 
-/// The books of a group whose cable from one host to another lost ten packets or more, and no counter says so.
+const PREPARES: &str = "every Prepare and Commit was judged once by a follower";
+const ACKS: &str = "every ack was judged once by the leader";
+const MESSAGES: &str = "every message between members was read";
+
+/// The equations of a group whose link from one host to another lost ten Prepares or acks that no counter explains.
 fn with_a_bad_cable(backend: BackendChoice, from: usize, to: usize) -> Vec<Equation> {
     let stop = Stop::default();
-    let spec = Spec { backend, program: program(), ..Spec::new(3).unwrap() };
+    // After a view change, the link would carry other kinds of packets.
+    let spec = patient(Spec { backend, program: program(), ..Spec::new(3).unwrap() });
     let mut cluster = soak::start(spec, &stop).unwrap();
     let faults = cluster.fabric().unwrap().faults().unwrap();
     let before = Cut::take(&cluster, &stop).unwrap();
-    faults.set(from, to, &LinkFaults { loss: 0.01, ..LinkFaults::default() }).unwrap();
     let mut progress = Progress::new(1);
+    let others = [MESSAGES, if from == 0 { ACKS } else { PREPARES }];
     for _ in 0..60 {
+        faults.set(from, to, &LinkFaults { loss: 0.01, ..LinkFaults::default() }).unwrap();
         soak::load(&mut cluster, 16, Duration::from_secs(1), &stop, &mut progress).unwrap();
-        if faults.counts().unwrap().lost >= 10 {
-            break;
+        faults.heal().unwrap();
+        let equations = balance(&before, &Cut::take(&cluster, &stop).unwrap());
+        // A missing packet of another kind was either among the lost frames, or raised a counter that excuses any kind,
+        // as a stalled replica's full socket does.
+        let excused = equations.iter().filter(|equation| others.contains(&equation.name.as_str()));
+        let excused: i128 = excused.map(|equation| equation.difference).sum();
+        if i128::from(faults.counts().unwrap().lost) >= 10 + excused {
+            return equations;
         }
     }
-    assert!(faults.counts().unwrap().lost >= 10, "or there is nothing to find");
-    faults.heal().unwrap();
-    let after = Cut::take(&cluster, &stop).unwrap();
-    balance(&before, &after)
+    panic!("the link lost too few packets");
 }
 
 fn wrong(equations: &[Equation]) -> Vec<&str> {
@@ -90,16 +99,14 @@ fn a_packet_that_nobody_counted_is_found() {
     if !privileged("a_packet_that_nobody_counted_is_found") {
         return;
     }
-    let prepares = "every Prepare and Commit was judged once by a follower";
-    let acks = "every ack was judged once by the leader";
     for backend in [BackendChoice::Ebpf, BackendChoice::Udp] {
         // What else is lost on the cable may be a message between members, and then that is named as well.
         let equations = with_a_bad_cable(backend, 0, 1);
         let found = wrong(&equations);
-        assert!(found.contains(&prepares) && !found.contains(&acks), "{backend}: {found:?}");
+        assert!(found.contains(&PREPARES) && !found.contains(&ACKS), "{backend}: {found:?}");
         let equations = with_a_bad_cable(backend, 2, 0);
         let found = wrong(&equations);
-        assert!(found.contains(&acks) && !found.contains(&prepares), "{backend}: {found:?}");
+        assert!(found.contains(&ACKS) && !found.contains(&PREPARES), "{backend}: {found:?}");
     }
 }
 
