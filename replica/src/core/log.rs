@@ -44,7 +44,7 @@ pub struct Log {
     payload_bytes: usize,
     longest_payload_bytes: usize,
     /// What ops that are still there say of who votes.
-    electorates: Vec<Electorate>,
+    voter_changes: Vec<Electorate>,
 }
 
 impl Log {
@@ -87,7 +87,7 @@ impl Log {
         self.payload_bytes += entry.payload.len();
         self.longest_payload_bytes = self.longest_payload_bytes.max(entry.payload.len());
         if let Some(voters) = batch::voters(&entry.payload) {
-            self.electorates.push(Electorate::new(entry.first, voters));
+            self.voter_changes.push(Electorate::new(entry.first, voters));
         }
         self.entries.push_back(entry);
         Ok(())
@@ -95,7 +95,7 @@ impl Log {
 
     /// Who votes from the last op up to `op` on that says so.
     pub fn electorate_at(&self, op: OpNumber) -> Option<Electorate> {
-        self.electorates.iter().rfind(|electorate| electorate.since <= op).copied()
+        self.voter_changes.iter().rfind(|change| change.since <= op).copied()
     }
 
     /// The batch that holds `op`.
@@ -128,14 +128,7 @@ impl Log {
 
     /// Forgets all batches that end at or before `op`.
     pub fn truncate_prefix(&mut self, op: OpNumber) {
-        while let Some(entry) = self.entries.front()
-            && entry.last <= op
-        {
-            self.payload_bytes -= entry.payload.len();
-            self.entries.pop_front();
-        }
-        let first = self.first_op();
-        self.electorates.retain(|electorate| electorate.since >= first);
+        self.drop_oldest(op, |_| true);
     }
 
     /// Forgets all batches that end after `op`, where a batch ends.
@@ -148,7 +141,7 @@ impl Log {
             self.last_op = OpNumber(entry.first.0 - 1);
             self.entries.pop_back();
         }
-        self.electorates.retain(|electorate| electorate.since <= op);
+        self.voter_changes.retain(|change| change.since <= op);
     }
 
     /// Begins anew behind `op`: what came before is in a snapshot.
@@ -158,7 +151,11 @@ impl Log {
 
     /// Forgets the oldest batches until at most `payload_bytes_max` are left, but none that ends after `op`.
     pub fn shrink_to(&mut self, payload_bytes_max: usize, op: OpNumber) {
-        while self.payload_bytes > payload_bytes_max
+        self.drop_oldest(op, |bytes| bytes > payload_bytes_max);
+    }
+
+    fn drop_oldest(&mut self, op: OpNumber, is_too_large: impl Fn(usize) -> bool) {
+        while is_too_large(self.payload_bytes)
             && let Some(entry) = self.entries.front()
             && entry.last <= op
         {
@@ -166,7 +163,7 @@ impl Log {
             self.entries.pop_front();
         }
         let first = self.first_op();
-        self.electorates.retain(|electorate| electorate.since >= first);
+        self.voter_changes.retain(|change| change.since >= first);
     }
 }
 

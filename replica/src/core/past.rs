@@ -85,8 +85,8 @@ impl Past {
         self.electorate
     }
 
-    pub(super) fn set_electorate(&mut self, electorate: Electorate) {
-        self.electorate = Some(electorate);
+    pub(super) fn set_voters(&mut self, voters: Electorate) {
+        self.electorate = Some(voters);
     }
 
     /// It is of this founding.
@@ -120,7 +120,7 @@ impl Past {
     /// Lets an incomplete log resume, and drops a membership change that no log holds any more.
     pub(super) fn accept_loss(&mut self, last_op: OpNumber) {
         self.may_resume = true;
-        self.electorate.take_if(|electorate| electorate.since > last_op);
+        self.electorate.take_if(|voters| voters.since > last_op);
     }
 
     pub(super) fn mark_intact(&mut self) {

@@ -190,14 +190,14 @@ impl<M: StateMachine> Replica<M> {
 
     /// The replica's state in numbers.
     pub fn status(&self) -> Status {
+        let voters = self.state.voters();
         Status {
             id: self.ctx.config.me,
             view: self.view(),
             last_normal_view: self.state.last_normal_view(),
             role: self.role(),
-            observes: !self.electorate().has(self.ctx.config.me),
-            voters: (self.electorate().since > OpNumber(0))
-                .then(|| self.electorate().voters().iter().collect()),
+            observes: !voters.has(self.ctx.config.me),
+            voters: (voters.since > OpNumber(0)).then(|| voters.voters().iter().collect()),
             leader: self.leader(),
             last_op: self.log().last_op(),
             commit: self.commit(),

@@ -23,7 +23,7 @@ pub struct Service<M> {
     history: Chain,
     trail: Trail,
     /// Who votes, if an op ever said so.
-    electorate: Option<Electorate>,
+    voters: Option<Electorate>,
     places: Places,
     /// What was changed, where somebody wants to know.
     changes: Option<Changes>,
@@ -52,7 +52,7 @@ impl<M: StateMachine> Service<M> {
             clients: ClientTable::new(client_sessions_max),
             partial: Partial::default(),
             history,
-            electorate: None,
+            voters: None,
             places: Places::default(),
             changes: None,
         }
@@ -98,7 +98,7 @@ impl<M: StateMachine> Service<M> {
         };
         done?;
         if let Some(voters) = voters {
-            self.electorate = Some(Electorate::new(op, voters));
+            self.voters = Some(Electorate::new(op, voters));
         }
         self.places.learn(&place);
         self.history = self
@@ -147,7 +147,7 @@ impl<M: StateMachine> Service<M> {
             machine_tag: crate::machine_id::snapshot_tag(&self.machine.machine_id()),
             image: self.machine.image(),
             sessions: self.clients.snapshot(),
-            electorate: self.electorate,
+            voters: self.voters,
             places: self.places.clone(),
             partial: if self.partial.is_waiting() { self.partial.clone() } else { Partial::default() },
             in_parts: false,
@@ -161,18 +161,15 @@ impl<M: StateMachine> Service<M> {
         bytes: &[u8],
         client_sessions_max: usize,
     ) -> Result<(Self, OpNumber), SnapshotError> {
-        let Restored { op, clock_ms, history, machine, clients, partial, electorate, places } =
+        let Restored { op, clock_ms, history, machine, clients, partial, voters, places } =
             snapshot::decode(bytes, machine, client_sessions_max)?;
         let trail = Trail::new(op, fingerprint(history, &machine));
-        Ok((
-            Self { machine, clock_ms, clients, partial, history, trail, electorate, places, changes: None },
-            op,
-        ))
+        Ok((Self { machine, clock_ms, clients, partial, history, trail, voters, places, changes: None }, op))
     }
 
     /// Who votes by the last applied op that says so; `None`: those that founded the group.
     pub fn electorate(&self) -> Option<Electorate> {
-        self.electorate
+        self.voters
     }
 
     /// Where applied ops have put members.

@@ -107,7 +107,7 @@ struct PartialHeader {
 
 #[derive(FromBytes, IntoBytes, Immutable, KnownLayout, Unaligned)]
 #[repr(C)]
-struct ElectorateRow {
+struct VotersRow {
     since: U64,
     voters: U32,
 }
@@ -160,7 +160,7 @@ pub struct Snapshot {
     pub(crate) image: Image,
     pub(crate) sessions: Sessions,
     pub(crate) partial: Partial,
-    pub(crate) electorate: Option<Electorate>,
+    pub(crate) voters: Option<Electorate>,
     pub(crate) places: Places,
     /// It is for somebody who takes it in parts.
     pub(crate) in_parts: bool,
@@ -191,7 +191,7 @@ pub(crate) struct Restored<M> {
     pub(crate) machine: M,
     pub(crate) clients: ClientTable,
     pub(crate) partial: Partial,
-    pub(crate) electorate: Option<Electorate>,
+    pub(crate) voters: Option<Electorate>,
     pub(crate) places: Places,
 }
 
@@ -301,7 +301,7 @@ impl Snapshot {
         Header {
             magic: MAGIC,
             format: (if self.image.counted.is_some() { COUNTED } else { MEASURED }
-                + if self.electorate.is_some() { ELECTED } else { 0 }
+                + if self.voters.is_some() { ELECTED } else { 0 }
                 + if self.places.is_empty() { 0 } else { PLACED })
             .into(),
             image_version: self.image.version.into(),
@@ -320,7 +320,7 @@ impl Snapshot {
         self.sessions.iter().map(session_bytes).sum::<usize>()
             + size_of::<PartialHeader>()
             + self.partial.command.len()
-            + self.electorate.map_or(0, |_| size_of::<ElectorateRow>())
+            + self.voters.map_or(0, |_| size_of::<VotersRow>())
             + self.places.bytes().len()
     }
 
@@ -344,9 +344,9 @@ impl Snapshot {
         };
         out.write_all(header.as_bytes())?;
         out.write_all(&self.partial.command)?;
-        if let Some(electorate) = self.electorate {
-            let (since, voters) = (electorate.since.0.into(), electorate.voters().mask().into());
-            out.write_all(ElectorateRow { since, voters }.as_bytes())?;
+        if let Some(voters) = self.voters {
+            let (since, voters) = (voters.since.0.into(), voters.voters().mask().into());
+            out.write_all(VotersRow { since, voters }.as_bytes())?;
         }
         out.write_all(&self.places.bytes())
     }
@@ -401,13 +401,13 @@ pub(crate) fn decode<M: StateMachine>(
     if !waits && partial != Partial::default() {
         return Err(SnapshotError::Inconsistent("invalid fragmented command"));
     }
-    let electorate = if found & ELECTED != 0 {
-        let row: &ElectorateRow = fixed("voters", &mut rest)?;
+    let voters = if found & ELECTED != 0 {
+        let row: &VotersRow = fixed("voters", &mut rest)?;
         Some(Electorate::new(OpNumber(row.since.get()), ReplicaSet::from_mask(row.voters.get())))
     } else {
         None
     };
-    if electorate.is_some_and(|electorate| electorate.size() == 0) {
+    if voters.is_some_and(|voters| voters.size() == 0) {
         return Err(SnapshotError::Inconsistent("no voters"));
     }
     let mut places = Places::default();
@@ -425,7 +425,7 @@ pub(crate) fn decode<M: StateMachine>(
         machine,
         clients,
         partial,
-        electorate,
+        voters,
         places,
     })
 }

@@ -63,7 +63,7 @@ pub enum StartError {
 pub struct Formation {
     /// When the first leader stops waiting for more than a quorum.
     open_at: Option<u64>,
-    /// The founders that were last reported as missing.
+    /// The initial voters that were last reported as missing.
     reported: ReplicaSet,
 }
 
@@ -181,7 +181,7 @@ impl<M: StateMachine> Replica<M> {
         self.handshake.may_start(&self.ctx, &self.state, &self.peers)
     }
 
-    /// In view 0, a follower opens its gate once it has admitted the leader. The leader needs all founders or, after a wait, a quorum.
+    /// In view 0, a follower opens its gate once it has admitted the leader. The leader needs all initial voters or, after a wait, a quorum.
     pub(super) fn open_when_formed(&mut self) {
         let open_at = self.formation.open_at.take();
         if self.state.role() != Role::Forming || !self.may_start_view() {

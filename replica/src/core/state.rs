@@ -197,7 +197,7 @@ impl State {
             && let Some(applied) = applied
             && self.past.electorate().is_none_or(|stored| stored.since < applied.since)
         {
-            self.update_past(ctx, |past| past.set_electorate(applied));
+            self.update_past(ctx, |past| past.set_voters(applied));
             if let Some(voter) =
                 applied.voters().difference(ReplicaSet::all(ctx.config.everybody())).iter().next()
             {

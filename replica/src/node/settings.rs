@@ -58,7 +58,7 @@ pub enum ReloadError {
     /// The setting is only read at startup.
     #[error("changing {0} requires a restart of this replica")]
     NeedsRestart(&'static str),
-    /// A founding member has moved, and its entry lacks `first_address`.
+    /// An initial voter has moved, and its entry lacks `first_address`.
     #[error(
         "replica {member} has the address {to}, but the group identifies it by {first}: add \
          `first_address = \"{first}\"` to its entry"

@@ -7,7 +7,7 @@ use super::info::{PeerInfo, Version};
 use super::peer::{PeerMessage, Vote};
 use super::voters::Electorate;
 
-/// Version 0.1.0 rotates the leadership among the founders, and rejects views as high as this one. A group jumps here before its first
+/// Version 0.1.0 rotates the leadership among the initial voters, and rejects views as high as this one. A group jumps here before its first
 /// membership change or version-gated write. From here on, the leadership rotates among all possible IDs.
 pub const RECONFIGURABLE: View = View(1 << 40);
 
@@ -23,7 +23,7 @@ pub(crate) const fn first_reconfigurable_view(leader: ReplicaId) -> View {
     View(RECONFIGURABLE.0 + leader.0 as u64)
 }
 
-/// The leader of a view, in a group with `members` founders.
+/// The leader of a view, in a group with `members` initial voters.
 pub fn leader_of(view: View, members: usize) -> ReplicaId {
     let turns = if is_reconfigurable(view) { MEMBERS_MAX } else { members };
     ReplicaId((view.0 % turns as u64) as u8)

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Electorate {
-    /// The op that set them; 0 for the founders.
+    /// The op that set them; 0 for the initial voters.
     pub since: OpNumber,
     voters: u32,
 }

@@ -1,6 +1,6 @@
 //! The cluster.toml of the group that `adopt` founds.
 //!
-//! The old file lists the founders as voters, even if all were replaced since. The survivor's state has the actual membership.
+//! The old file lists the initial voters, even if all were replaced since. The survivor's state has the actual membership.
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -22,14 +22,14 @@ pub(super) struct Member {
 /// The new members, voters first. After a change of voters, a learner cannot be told from a removed member, so only `survivor` stays one.
 pub(super) fn members(
     old: &ClusterConfig,
-    electorate: Option<Electorate>,
+    applied_voters: Option<Electorate>,
     places: &Places,
     survivor: Option<usize>,
 ) -> io::Result<Vec<Member>> {
-    let voters = electorate.unwrap_or(Electorate::founders(old.voters())).voters();
+    let voters = applied_voters.unwrap_or(Electorate::founders(old.voters())).voters();
     let learners = (0..old.replicas.len() as u8)
         .map(ReplicaId)
-        .filter(|id| !voters.contains(*id) && (electorate.is_none() || survivor == Some(id.index())));
+        .filter(|id| !voters.contains(*id) && (applied_voters.is_none() || survivor == Some(id.index())));
     let member = |id: ReplicaId| {
         let address = address(old, places, id).ok_or_else(|| {
             io::Error::other(format!("replica {id} is a voter, but the old configuration does not list it"))
@@ -131,13 +131,13 @@ mod tests {
         ClusterConfig { key_file: Some("group.key".into()), ..founders }.save(&old_path).unwrap();
         let old = ClusterConfig::load(&old_path).unwrap();
 
-        let electorate = Some(Electorate::new(OpNumber(9), ReplicaSet::from_mask(0b11100)));
+        let applied_voters = Some(Electorate::new(OpNumber(9), ReplicaSet::from_mask(0b11100)));
         let mut places = Places::default();
-        assert!(members(&old, electorate, &places, None).is_err(), "replica 4 has no address");
+        assert!(members(&old, applied_voters, &places, None).is_err(), "replica 4 has no address");
         let moved = places.next(ReplicaId(3), OpNumber(1), Some(host(4)), host(40));
         let added = places.next(ReplicaId(4), OpNumber(2), None, host(5));
         places.learn([&moved, &added]);
-        let members = members(&old, electorate, &places, Some(1)).unwrap();
+        let members = members(&old, applied_voters, &places, Some(1)).unwrap();
         NextConfig::create(&new_path).unwrap().write(&old_path, &old, &members).unwrap();
 
         let expected =

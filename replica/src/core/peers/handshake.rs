@@ -111,7 +111,7 @@ impl Peer {
 pub struct Handshake {
     hello_at: u64,
     hello_interval_ns: u64,
-    /// The group has started, although this replica may not have met all founders.
+    /// The group has started, although this replica may not have met all initial voters.
     group_exists: bool,
     /// A peer has mentioned a view in which voters can change.
     group_is_reconfigurable: bool,
@@ -166,7 +166,7 @@ impl Handshake {
     }
 
     /// Whether a quorum may start a view. A group that is new to them may be an old one whose other members are down (D6), so the first
-    /// start needs all founders. Once voters can change, founders without state only follow.
+    /// start needs all initial voters. Once voters can change, initial voters without state only follow.
     pub fn may_start(&self, ctx: &Context, state: &State, peers: &Peers) -> bool {
         !(self.group_is_reconfigurable && state.role() == Role::Forming)
             && (!ctx.config.begins_with_all || self.group_exists || peers.unmet_founders(ctx).is_empty())
@@ -247,7 +247,7 @@ impl Handshake {
         false
     }
 
-    /// Whether the sender may run version 0.1.0, which answers no queries and knows only founders.
+    /// Whether the sender may run version 0.1.0, which answers no queries and knows only initial voters.
     fn may_be_silent(&self, ctx: &Context, state: &State, peers: &mut Peers, greeting: Greeting) -> bool {
         !(self.excludes_first_release || self.group_is_reconfigurable || state.version() > Version::FIRST)
             && ctx.config.votes(greeting.from)

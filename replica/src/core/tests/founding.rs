@@ -180,7 +180,7 @@ fn half_of_all_members_do_not_end_one_that_was_away_while_voters_changed() {
         let mut past = Past::default();
         past.begin_life(0, old(1));
         past.be_of(77);
-        past.set_electorate(Electorate::new(op(9), others(&[1, 3])));
+        past.set_voters(Electorate::new(op(9), others(&[1, 3])));
         let met = (0..members).map(|member| if member == 1 { 0 } else { old(member) }).collect();
         let config = ReplicaConfig { born: old(1), met, past, durable: true, ..config(1, members.into()) };
         let (view, last_normal_view) = (CHANGEABLE, CHANGEABLE);

@@ -18,8 +18,8 @@ impl<M: StateMachine> Driver<M> {
     /// A round of this replica's log: one tag for all, for its acks are cumulative (F9).
     fn round(&self, first: OpNumber, last: OpNumber, commit: OpNumber) -> Round {
         // M1.
-        let electorate = self.replica.electorate_at(last);
-        let voters = electorate.voters().intersection(self.replica.config().others());
+        let all_voters = self.replica.electorate_at(last);
+        let voters = all_voters.voters().intersection(self.replica.config().others());
         Round {
             first,
             last,
@@ -28,7 +28,7 @@ impl<M: StateMachine> Driver<M> {
             targets: self.peers,
             voters: if self.plants.has(Plant::P20) { self.peers } else { voters },
             // A majority of all, of which the leader is one (L4).
-            threshold: if self.plants.has(Plant::A6) { 1 } else { electorate.quorum() as u32 - 1 },
+            threshold: if self.plants.has(Plant::A6) { 1 } else { all_voters.quorum() as u32 - 1 },
             independent: false,
         }
     }
