@@ -252,14 +252,11 @@ impl ConfigError {
         Self::Line { path: None, line: line_of(text, span.start), reason: reason.into() }
     }
 
-    fn in_file(self, file: &Path) -> Self {
-        match self {
-            Self::Line { line, reason, .. } => Self::Line { path: Some(file.to_owned()), line, reason },
-            Self::UnknownHost { line, host, source, .. } => {
-                Self::UnknownHost { path: Some(file.to_owned()), line, host, source }
-            }
-            other => other,
+    fn in_file(mut self, file: &Path) -> Self {
+        if let Self::Line { path, .. } | Self::UnknownHost { path, .. } = &mut self {
+            *path = Some(file.to_owned());
         }
+        self
     }
 }
 

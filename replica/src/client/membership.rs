@@ -4,7 +4,7 @@ mod recovery;
 mod roll;
 
 use std::io;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::{SocketAddr, UdpSocket};
 use std::time::{Duration, Instant};
 
 use electrode::abi::MEMBERS_MAX;
@@ -12,8 +12,8 @@ use electrode::types::ReplicaId;
 
 pub use self::recovery::{Recovery, RecoveryError};
 use self::roll::Roll;
-use super::is_passing;
 use super::session::{Group, random_id};
+use super::socket::{ignore_transient, open_socket};
 use crate::config::ClusterConfig;
 use crate::wire::message::{ChangePlace, ChangeVote, Packet, Standing};
 use crate::wire::place::Places;
@@ -110,11 +110,8 @@ impl Membership {
     ///
     /// Fails if the socket cannot be opened or the key file cannot be loaded.
     pub fn connect(config: &ClusterConfig) -> io::Result<Self> {
-        let socket = match config.is_ipv6() {
-            true => UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)),
-            false => UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)),
-        }?;
         let group = Group::with_key_of(config).map_err(io::Error::other)?;
+        let socket = open_socket(&group)?;
         Ok(Self { socket, group, timeout: Self::TIMEOUT, only_tries: false, tell: Box::new(|_| ()) })
     }
 
@@ -239,7 +236,7 @@ impl Membership {
     }
 
     /// Moves the group to the newest protocol version. This cannot be undone: older releases can no longer join or open a data
-    /// directory. A new group needs no upgrade.
+    /// directory. A new group needs no upgrade if all its members start with this release.
     ///
     /// # Errors
     /// [`MembershipError::TimedOut`] if a voter or a running learner has an older release, and [`MembershipError::NoLeader`] if the
@@ -309,13 +306,15 @@ impl Membership {
         for question in question.into_iter().chain([&roll.inspection().encode()[..], &roll.question()[..]]) {
             self.group.encode_payload(question, &mut packet);
             for member in self.group.active().iter() {
-                passing(self.socket.send_to(&packet, self.group.members()[member.index()]))?;
+                ignore_transient(self.socket.send_to(&packet, self.group.members()[member.index()]))?;
             }
         }
         let end = Instant::now() + STEP;
         while let Some(left) = end.checked_duration_since(Instant::now()) {
             self.socket.set_read_timeout(Some(left.max(Duration::from_millis(1))))?;
-            let Some((length, from)) = passing(self.socket.recv_from(&mut buffer))? else { continue };
+            let Some((length, from)) = ignore_transient(self.socket.recv_from(&mut buffer))? else {
+                continue;
+            };
             match self.group.parse(&buffer[..length]) {
                 Some(Packet::Roster(roster)) => roll.hear(&roster, from),
                 Some(other) => hear(other),
@@ -342,8 +341,4 @@ fn id(member: usize) -> Result<ReplicaId, MembershipError> {
         ))
     };
     (member < MEMBERS_MAX).then_some(ReplicaId(member as u8)).ok_or_else(refused)
-}
-
-fn passing<T>(done: io::Result<T>) -> io::Result<Option<T>> {
-    done.map(Some).or_else(|error| if is_passing(&error) { Ok(None) } else { Err(error) })
 }

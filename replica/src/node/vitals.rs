@@ -30,7 +30,7 @@ impl Vitals {
     }
 }
 
-#[derive(Default)]
+#[derive(Debug, Default)]
 struct Shared {
     wanted: AtomicBool,
     told: Mutex<Option<Vitals>>,
@@ -38,14 +38,8 @@ struct Shared {
 }
 
 /// Looks at a member. Clones look at the same one.
-#[derive(Clone, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Monitor(Arc<Shared>);
-
-impl std::fmt::Debug for Monitor {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Monitor").finish_non_exhaustive()
-    }
-}
 
 impl Monitor {
     /// How the member is now; `None` if it says nothing for so long: it hangs, or has ended.

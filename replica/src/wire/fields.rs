@@ -77,6 +77,10 @@ where
     })
 }
 
+pub(super) fn is_zero(padding: &[u8]) -> bool {
+    padding.iter().all(|byte| *byte == 0)
+}
+
 pub(super) fn reserved(what: &'static str, zero: bool) -> Result<(), MessageError> {
     if zero { Ok(()) } else { Err(MessageError::Reserved(what)) }
 }

@@ -37,7 +37,7 @@ mod tests;
 mod vote;
 
 pub use super::fields::MessageError;
-use super::fields::{exact, length, reserved, split};
+use super::fields::{exact, is_zero, length, reserved, split};
 pub use copy::{COPY_HEADER_BYTES, CopyPart, GetCopy};
 pub use part::{Have, PART_HEADER_BYTES, Part, WINDOW_PARTS, checksum, window, window_end};
 pub use roster::{ChangePlace, Roster};
@@ -374,7 +374,7 @@ impl<'a> Packet<'a> {
             TAG_PEER => Ok(Self::Peer(&bytes[1..])),
             TAG_STATUS_REQUEST => {
                 let (nonce, room) = parse_status("status request", bytes)?;
-                reserved("status request", room.iter().all(|byte| *byte == 0))?;
+                reserved("status request", is_zero(room))?;
                 Ok(Self::StatusRequest { nonce, bytes: bytes.len() })
             }
             TAG_STATUS_REPLY => {

@@ -6,8 +6,9 @@ use std::time::{Duration, Instant, SystemTime};
 
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet};
 
-use super::{Membership, PATIENCE, STEP, passing, response};
+use super::{Membership, PATIENCE, STEP, response};
 use crate::client::session::random_id;
+use crate::client::socket::{ignore_transient, receive};
 use crate::core::{LogReport, Survey};
 use crate::wire::recovery::{Datagram, Request, Response, Step};
 
@@ -120,12 +121,11 @@ impl Membership {
                 &Request { nonce, seen: seen.unwrap_or_default(), step }.encode(),
                 &mut packet,
             );
-            passing(self.socket.send_to(&packet, address))?;
+            ignore_transient(self.socket.send_to(&packet, address))?;
         }
         let end = Instant::now() + STEP;
-        while let Some(left) = end.checked_duration_since(Instant::now()) {
-            self.socket.set_read_timeout(Some(left.max(Duration::from_millis(1))))?;
-            let Some(length) = passing(self.socket.recv(&mut buffer))? else { continue };
+        while Instant::now() < end {
+            let Some(length) = receive(&self.socket, &mut buffer, end)? else { continue };
             if let Some(response) =
                 response(&buffer[..length]).filter(|r| r.nonce == nonce && r.member.index() < addresses.len())
             {

@@ -10,6 +10,7 @@ use crate::client::session::{Group, random_id};
 use crate::wire::message::{ChangePlace, Roster};
 use crate::wire::recovery::{Request, Response, Step};
 
+#[derive(Default)]
 pub(super) struct Roll {
     nonce: u64,
     pub heard: BTreeMap<ReplicaId, SocketAddr>,
@@ -23,15 +24,7 @@ pub(super) struct Roll {
 impl Roll {
     pub fn new(group: &Group) -> Self {
         let (voters, addresses) = (ReplicaSet::all(group.voters()), group.members().to_vec());
-        Self {
-            nonce: random_id(),
-            heard: BTreeMap::new(),
-            removed: ReplicaSet::EMPTY,
-            versions: BTreeMap::new(),
-            applied: 0,
-            voters,
-            addresses,
-        }
+        Self { nonce: random_id(), voters, addresses, ..Self::default() }
     }
 
     pub fn question(&self) -> Vec<u8> {

@@ -2,7 +2,7 @@
 //! be: who is asked in a stranger's name sends the stranger no more than it was sent.
 
 use super::{TAG_COPY, TAG_GET_COPY};
-use crate::wire::fields::{MessageError, reserved, split};
+use crate::wire::fields::{MessageError, is_zero, reserved, split};
 use bytes::BufMut;
 use electrode::types::OpNumber;
 use zerocopy::byteorder::little_endian::U64;
@@ -24,6 +24,11 @@ struct Header {
     offset: U64,
 }
 
+fn put_header(tag: u8, fields: [u64; 4], out: &mut impl BufMut) {
+    let [nonce, op, other, offset] = fields.map(U64::new);
+    out.put_slice(Header { tag, reserved: [0; 7], nonce, op, other, offset }.as_bytes());
+}
+
 /// Asks a member, whichever, for a portion of its state as [`crate::core::snapshot`] writes it down.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub struct GetCopy {
@@ -43,7 +48,7 @@ impl GetCopy {
     pub(super) fn parse(datagram: &[u8]) -> Result<Self, MessageError> {
         let what = "snapshot request";
         let (header, room) = split::<Header>(what, datagram)?;
-        reserved(what, header.reserved == [0; 7] && room.iter().all(|byte| *byte == 0))?;
+        reserved(what, header.reserved == [0; 7] && is_zero(room))?;
         let (op, oldest) = (OpNumber(header.op.get()), OpNumber(header.other.get()));
         let (nonce, offset) = (header.nonce.get(), header.offset.get());
         Ok(Self { nonce, op, oldest, offset, bytes: datagram.len() })
@@ -51,15 +56,7 @@ impl GetCopy {
 
     /// Appends the datagram to `out`.
     pub fn encode(&self, out: &mut impl BufMut) {
-        let header = Header {
-            tag: TAG_GET_COPY,
-            reserved: [0; 7],
-            nonce: self.nonce.into(),
-            op: self.op.0.into(),
-            other: self.oldest.0.into(),
-            offset: self.offset.into(),
-        };
-        out.put_slice(header.as_bytes());
+        put_header(TAG_GET_COPY, [self.nonce, self.op.0, self.oldest.0, self.offset], out);
         out.put_bytes(0, self.bytes.saturating_sub(COPY_HEADER_BYTES));
     }
 }
@@ -94,15 +91,7 @@ impl<'a> CopyPart<'a> {
 
     /// Appends the datagram to `out`.
     pub fn encode(&self, out: &mut impl BufMut) {
-        let header = Header {
-            tag: TAG_COPY,
-            reserved: [0; 7],
-            nonce: self.nonce.into(),
-            op: self.op.0.into(),
-            other: self.total_bytes.into(),
-            offset: self.offset.into(),
-        };
-        out.put_slice(header.as_bytes());
+        put_header(TAG_COPY, [self.nonce, self.op.0, self.total_bytes, self.offset], out);
         out.put_slice(self.bytes);
     }
 }

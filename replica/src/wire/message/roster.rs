@@ -9,7 +9,7 @@ use zerocopy::byteorder::little_endian::{U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
 use super::{TAG_CHANGE_PLACE, TAG_ROSTER};
-use crate::wire::fields::{MessageError, reserved, split};
+use crate::wire::fields::{MessageError, is_zero, reserved, split};
 use crate::wire::place::Address;
 
 const QUESTION_BYTES: usize = size_of::<Answer>() + MEMBERS_MAX * size_of::<Address>();
@@ -52,10 +52,7 @@ impl ChangePlace {
     pub(super) fn parse(datagram: &[u8]) -> Result<Self, MessageError> {
         let what = "member address request";
         let (header, room) = split::<Question>(what, datagram)?;
-        reserved(
-            what,
-            header.only_tries < 2 && datagram.len() == QUESTION_BYTES && room.iter().all(|byte| *byte == 0),
-        )?;
+        reserved(what, header.only_tries < 2 && datagram.len() == QUESTION_BYTES && is_zero(room))?;
         let to = (header.to != Address::default()).then(|| header.to.get());
         Ok(Self {
             nonce: header.nonce.get(),

@@ -1,7 +1,7 @@
 //! Who votes, for an operator who changes it. The question is as long as the answer may be, as in [`super::copy`].
 
 use super::{TAG_CHANGE_VOTE, TAG_VOTE_CHANGE};
-use crate::wire::fields::{MessageError, reserved, split};
+use crate::wire::fields::{MessageError, is_zero, reserved, split};
 use bytes::BufMut;
 use electrode::types::ReplicaId;
 use zerocopy::byteorder::little_endian::U64;
@@ -24,6 +24,10 @@ struct Header {
     nonce: U64,
 }
 
+fn put_header(tag: u8, [first, second, third]: [u8; 3], nonce: u64, out: &mut impl BufMut) {
+    out.put_slice(Header { tag, first, second, third, reserved: [0; 4], nonce: nonce.into() }.as_bytes());
+}
+
 /// Asks the leader to give a member a vote, or to take it.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 pub struct ChangeVote {
@@ -42,10 +46,7 @@ impl ChangeVote {
         let what = "membership request";
         let (header, room) = split::<Header>(what, datagram)?;
         let is_sound = header.second < 2 && header.third < 2 && header.reserved == [0; 4];
-        reserved(
-            what,
-            is_sound && datagram.len() == CHANGE_VOTE_BYTES && room.iter().all(|byte| *byte == 0),
-        )?;
+        reserved(what, is_sound && datagram.len() == CHANGE_VOTE_BYTES && is_zero(room))?;
         Ok(Self {
             nonce: header.nonce.get(),
             member: ReplicaId(header.first),
@@ -56,15 +57,12 @@ impl ChangeVote {
 
     /// Appends the datagram to `out`.
     pub fn encode(&self, out: &mut impl BufMut) {
-        let header = Header {
-            tag: TAG_CHANGE_VOTE,
-            first: self.member.0,
-            second: self.votes.into(),
-            third: self.only_tries.into(),
-            reserved: [0; 4],
-            nonce: self.nonce.into(),
-        };
-        out.put_slice(header.as_bytes());
+        put_header(
+            TAG_CHANGE_VOTE,
+            [self.member.0, self.votes.into(), self.only_tries.into()],
+            self.nonce,
+            out,
+        );
         out.put_bytes(0, CHANGE_VOTE_BYTES - size_of::<Header>());
     }
 }
@@ -115,15 +113,7 @@ impl<'a> VoteAnswer<'a> {
 
     /// Appends the datagram to `out`: no more than was asked with.
     pub fn encode(&self, out: &mut impl BufMut) {
-        let header = Header {
-            tag: TAG_VOTE_CHANGE,
-            first: self.standing as u8,
-            second: 0,
-            third: 0,
-            reserved: [0; 4],
-            nonce: self.nonce.into(),
-        };
-        out.put_slice(header.as_bytes());
+        put_header(TAG_VOTE_CHANGE, [self.standing as u8, 0, 0], self.nonce, out);
         let room = self.text.len().min(CHANGE_VOTE_BYTES - size_of::<Header>());
         let end = (0..=room).rfind(|at| self.text.is_char_boundary(*at)).unwrap_or(0);
         out.put_slice(&self.text.as_bytes()[..end]);
