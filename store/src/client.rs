@@ -85,9 +85,7 @@ impl Client {
         command: &Command<'_>,
         read: impl FnOnce(Outcome<'_>) -> Option<T>,
     ) -> Result<T, ClientError> {
-        let mut bytes = Vec::new();
-        command.encode(&mut bytes)?;
-        let result = self.request(&bytes)?;
+        let result = self.request(&command.encoded()?)?;
         let outcome = Outcome::parse(&result)?;
         let text = format!("{outcome:?}");
         read(outcome).ok_or(ClientError::Unexpected(text))

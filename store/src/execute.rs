@@ -108,6 +108,11 @@ impl KvStore {
     fn answer(&self, command: &Command<'_>, time_ms: u64, bytes_max: usize, result: &mut Vec<u8>) {
         let integer = |number: usize| Outcome::Integer(number as i64);
         let fits = |bytes: usize| result.len() + 1 + bytes <= bytes_max;
+        let expiry = |key, since_ms| match self.get(key).map(|pair| pair.deadline_ms) {
+            None => Outcome::Integer(-2),
+            Some(None) => Outcome::Integer(-1),
+            Some(Some(at)) => Outcome::Integer(at.saturating_sub(since_ms) as i64),
+        };
         let outcome = match *command {
             Command::Get { key } => match self.get(key) {
                 Some(pair) if fits(pair.value.len()) => Outcome::Value(&pair.value),
@@ -124,18 +129,8 @@ impl KvStore {
             }
             Command::Exists { keys } => integer(keys.iter().filter(|key| self.get(key).is_some()).count()),
             Command::Strlen { key } => integer(self.get(key).map_or(0, |pair| pair.value.len())),
-            Command::Ttl { key } => Outcome::Integer(match self.get(key).map(|pair| pair.deadline_ms) {
-                None => -2,
-                Some(None) => -1,
-                Some(Some(at)) => at.saturating_sub(time_ms) as i64,
-            }),
-            Command::ExpireTime { key } => {
-                Outcome::Integer(match self.get(key).map(|pair| pair.deadline_ms) {
-                    None => -2,
-                    Some(None) => -1,
-                    Some(Some(at)) => at as i64,
-                })
-            }
+            Command::Ttl { key } => expiry(key, time_ms),
+            Command::ExpireTime { key } => expiry(key, 0),
             Command::Clock => Outcome::Integer(self.clock_ms() as i64),
             Command::DbSize => integer(self.size_of(0).0),
             Command::DbSizeOf { database } => integer(self.size_of(database).0),

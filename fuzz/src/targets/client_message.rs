@@ -52,11 +52,7 @@ pub(super) fn commands() -> Vec<Vec<u8>> {
         Command::DbSize,
     ];
     commands.extend(options.map(|options| Command::SetWith { key, value, options }));
-    let encode = |command: &Command<'_>| {
-        let mut bytes = Vec::new();
-        command.encode(&mut bytes).expect("short");
-        bytes
-    };
+    let encode = |command: &Command<'_>| command.encoded().expect("short");
     let mut encoded: Vec<_> = commands.iter().map(encode).collect();
     let several: Vec<&[u8]> = encoded[..3].iter().map(Vec::as_slice).collect();
     let several = Strings::new(&several);
@@ -184,8 +180,7 @@ fn run(input: &[u8]) {
 /// Bytes that are a command are written again in one way, and so is what is in it.
 pub(super) fn command(bytes: &[u8]) {
     let Ok(command) = bounded(0, || Command::parse(bytes)) else { return };
-    let mut written = Vec::new();
-    command.encode(&mut written).expect("it fitted before");
+    let written = command.encoded().expect("it fitted before");
     assert_eq!(written, bytes, "there is one way to write a command");
     if let Command::Many { commands } = command {
         assert!(

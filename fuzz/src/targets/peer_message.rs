@@ -30,6 +30,7 @@ fn seeds() -> Vec<Vec<u8>> {
     let (view, op, nonce) = (View(7), OpNumber(300), 9);
     let start = ViewStart { origin: View(5), length: op, last_op: OpNumber(301), commit: OpNumber(299) };
     let (payload, bytes) = (Bytes::from_static(b"batch"), Bytes::from_static(b"bytes"));
+    let vote = Vote { last_normal_view: View(6), last_op: op, commit: OpNumber(3) };
     let who = Electorate::founders(5);
     let messages = [
         PeerMessage::Hello { config_hash: u64::MAX, born: 3 },
@@ -44,10 +45,7 @@ fn seeds() -> Vec<Vec<u8>> {
         PeerMessage::Suspect { view },
         PeerMessage::StartViewChange { view },
         PeerMessage::Fetching { view },
-        PeerMessage::DoViewChange {
-            view,
-            vote: Vote { last_normal_view: View(6), last_op: op, commit: OpNumber(3) },
-        },
+        PeerMessage::DoViewChange { view, vote },
         PeerMessage::StartView { view, start },
         PeerMessage::AskStartView { view },
         PeerMessage::Recovery { nonce, view },
@@ -64,11 +62,7 @@ fn seeds() -> Vec<Vec<u8>> {
         PeerMessage::Met { incarnation: 3, life: u32::MAX, in_view: view, held: op },
         PeerMessage::Remembers { life: 2 },
         PeerMessage::Voters { who, members: 5 },
-        PeerMessage::DoViewChangeAmong {
-            view,
-            vote: Vote { last_normal_view: View(6), last_op: op, commit: OpNumber(3) },
-            who,
-        },
+        PeerMessage::DoViewChangeAmong { view, vote, who },
     ];
     messages.iter().map(|message| codec::encode(message)[1..].to_vec()).collect()
 }

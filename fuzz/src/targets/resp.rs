@@ -150,8 +150,7 @@ fn translate(name: &[u8], rest: &[&[u8]], arguments: &[&[u8]]) {
     let name = String::from_utf8_lossy(&name.to_ascii_lowercase()).into_owned();
     match command::translate(&name, rest) {
         Ok((command, _)) => {
-            let mut bytes = Vec::new();
-            command.encode(&mut bytes).expect("arguments are bounded");
+            let bytes = command.encoded().expect("arguments are bounded");
             assert_eq!(Command::parse(&bytes), Ok(command), "the group understands what was asked");
         }
         Err(refusal) => one_line(&Reply::Error(refusal.text(&name, arguments))),

@@ -18,7 +18,7 @@ use super::reach::{self, ReachError};
 use super::rescue::{RescueError, rescue};
 use crate::store::client::{Client, open_socket};
 use crate::store::session::Group;
-use electrode_replica::node::status_client::{ANSWER_TIMEOUT, voters};
+use electrode_replica::node::status_client::{ANSWER_TIMEOUT, leader, voters};
 
 /// Between two lines about how far it is.
 const TELL_EVERY: Duration = Duration::from_secs(2);
@@ -117,7 +117,7 @@ fn io_error(what: impl Into<String>) -> impl FnOnce(io::Error) -> BackupError {
 /// Whom to ask, and the op that a backup must hold: all that was acknowledged by now. A follower, so that the leader is spared.
 pub(super) fn source(statuses: &[Option<NodeStatus>], founders: usize) -> Option<(usize, OpNumber)> {
     let replicas = || statuses.iter().flatten().map(|status| &status.replica);
-    let leader = replicas().filter(|replica| replica.role == RoleName::Leader).max_by_key(|r| r.view)?;
+    let leader = leader(statuses)?;
     let same_view = || replicas().filter(|replica| replica.view == leader.view);
     if same_view().filter(|replica| !replica.observes).count() <= voters(statuses, founders).len() / 2 {
         return None;
@@ -203,11 +203,7 @@ fn copy(group: &Group, member: usize, oldest: OpNumber, file: &Path) -> Result<P
     Ok(copy_state(&socket, group, member, oldest, &file, |progress| {
         if told_at.elapsed() >= TELL_EVERY {
             told_at = Instant::now();
-            tell(progress);
+            eprintln!("{} of {} MiB", progress.bytes >> 20, progress.total_bytes >> 20);
         }
     })?)
-}
-
-fn tell(Progress { bytes, total_bytes, .. }: Progress) {
-    eprintln!("{} of {} MiB", bytes >> 20, total_bytes >> 20);
 }

@@ -185,8 +185,7 @@ fn leader(cluster: &Cluster, stop: &Stop) -> Result<NodeStatus, ClusterError> {
         }
         stop.pause(Duration::from_millis(10))?;
         if since.elapsed() > PATIENCE {
-            let source = std::io::ErrorKind::TimedOut.into();
-            return Err(ClusterError::System { action: "find the leader".to_owned(), source });
+            return Err(ClusterError::system("find the leader")(std::io::ErrorKind::TimedOut.into()));
         }
     }
 }

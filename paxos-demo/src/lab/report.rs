@@ -75,28 +75,20 @@ impl std::str::FromStr for Batch {
     }
 }
 
-#[derive(Serialize, Deserialize)]
-#[serde(untagged)]
-enum BatchWire {
-    Number(u8),
-    Word(String),
-}
-
 impl Serialize for Batch {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self.0 {
-            Batching::One => BatchWire::Number(1),
-            Batching::Auto => BatchWire::Word("auto".to_owned()),
+            Batching::One => serializer.serialize_u8(1),
+            Batching::Auto => serializer.serialize_str("auto"),
         }
-        .serialize(serializer)
     }
 }
 
 impl<'de> Deserialize<'de> for Batch {
     fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        match BatchWire::deserialize(deserializer)? {
-            BatchWire::Number(1) => Ok(Self(Batching::One)),
-            BatchWire::Word(word) if word == "auto" => Ok(Self(Batching::Auto)),
+        match serde_json::Value::deserialize(deserializer)? {
+            value if value == 1 => Ok(Self(Batching::One)),
+            value if value == "auto" => Ok(Self(Batching::Auto)),
             _ => Err(serde::de::Error::custom("batch must be 1 or \"auto\"")),
         }
     }

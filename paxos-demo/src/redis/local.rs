@@ -189,9 +189,7 @@ impl Client {
                         .any(|pattern| *pattern == b"*" || pattern.eq_ignore_ascii_case(name.as_bytes()))
                 };
                 let found = SETTINGS.iter().filter(|(name, _)| asked(name));
-                Ok(Reply::Map(
-                    found.map(|(name, value)| (*name, Reply::Bulk(value.as_bytes().to_vec()))).collect(),
-                ))
+                Ok(Reply::Map(found.map(|(name, value)| (*name, bulk(value))).collect()))
             }
             ("get", []) => Err(Refusal::Plain("ERR wrong number of arguments for 'config|get' command")),
             ("set", _) => Err(Refusal::Plain(

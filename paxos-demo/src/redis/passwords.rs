@@ -124,15 +124,10 @@ fn read(path: &Path) -> Result<Zeroizing<String>, PasswordError> {
     // Room for it is made once: bytes that grow leave copies behind, which nobody wipes.
     let mut text = Zeroizing::new(String::with_capacity(FILE_BYTES_MAX as usize));
     let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_string(&mut text));
-    match read {
-        Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-            return Err(wrong("invalid encoding: save the file as UTF-8"));
-        }
-        read => read.map_err(failed)?,
-    };
-    if text.contains('\0') {
+    if read.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::InvalidData) || text.contains('\0') {
         return Err(wrong("invalid encoding: save the file as UTF-8"));
     }
+    read.map_err(failed)?;
     if let Some(line) = text.lines().position(|line| line.trim() != line) {
         return Err(wrong(&format!("line {} has leading or trailing whitespace", line + 1)));
     }

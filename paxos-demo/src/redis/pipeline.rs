@@ -174,9 +174,8 @@ impl Pipeline {
 
     /// Has one command executed now, if the group takes it: nothing waits.
     pub async fn ask(&mut self, command: &Command<'_>) -> Result<Vec<u8>, Refusal> {
-        let said = |error: &dyn std::fmt::Display| Refusal::Said(format!("ERR {error}"));
-        let bytes = command.encoded().map_err(|error| said(&error))?;
-        self.remote.group().check(&bytes).map_err(|error| said(&error))?;
+        let bytes = command.encoded()?;
+        self.remote.group().check(&bytes).map_err(|error| Refusal::Said(format!("ERR {error}")))?;
         self.remote.request(&bytes).await.map_err(|error| Refusal::Said(error_text(&error)))
     }
 

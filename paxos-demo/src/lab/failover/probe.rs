@@ -110,8 +110,7 @@ impl Drop for Prober {
 }
 
 fn probe(socket: &UdpSocket, group: &Group, served: &Sender<Served>, stop: &AtomicBool) {
-    let mut command = Vec::new();
-    Command::Set { key: b"probe", value: b"value" }.encode(&mut command).expect("a short key");
+    let command = Command::Set { key: b"probe", value: b"value" }.encoded().expect("a short key");
     // A session of one request each: what nobody answers is in nobody's way.
     let mut under_way: HashMap<u64, Instant> = HashMap::new();
     let mut buffer = [0; 2048];

@@ -28,7 +28,7 @@ fn word<'a>(mut rest: &'a [u8], text: &mut Vec<u8>) -> Option<&'a [u8]> {
     loop {
         match rest {
             [quote @ (b'"' | b'\''), tail @ ..] => {
-                let tail = if *quote == b'"' { double(tail, text)? } else { single(tail, text)? };
+                let tail = quoted(*quote, tail, text)?;
                 return tail.first().is_none_or(|byte| is_blank(*byte)).then_some(tail);
             }
             [byte, tail @ ..] if !is_blank(*byte) => {
@@ -40,12 +40,14 @@ fn word<'a>(mut rest: &'a [u8], text: &mut Vec<u8>) -> Option<&'a [u8]> {
     }
 }
 
-/// Appends what stands before a closing double quote; what follows it, if there is one.
-fn double<'a>(mut rest: &'a [u8], text: &mut Vec<u8>) -> Option<&'a [u8]> {
+/// Appends what stands before a closing `quote`; returns what follows it. Within single quotes, only the quote is escaped.
+fn quoted<'a>(quote: u8, mut rest: &'a [u8], text: &mut Vec<u8>) -> Option<&'a [u8]> {
     loop {
         let (byte, tail) = match rest {
             [] => return None,
-            [b'"', tail @ ..] => return Some(tail),
+            [byte, tail @ ..] if *byte == quote => return Some(tail),
+            [b'\\', byte, tail @ ..] if *byte == quote => (quote, tail),
+            [byte, tail @ ..] if quote == b'\'' => (*byte, tail),
             [b'\\', b'x', high, low, tail @ ..] if high.is_ascii_hexdigit() && low.is_ascii_hexdigit() => {
                 (hex(*high) << 4 | hex(*low), tail)
             }
@@ -60,20 +62,6 @@ fn double<'a>(mut rest: &'a [u8], text: &mut Vec<u8>) -> Option<&'a [u8]> {
                 };
                 (byte, tail)
             }
-            [byte, tail @ ..] => (*byte, tail),
-        };
-        text.push(byte);
-        rest = tail;
-    }
-}
-
-/// The same for a single quote, in which nothing but that quote is escaped.
-fn single<'a>(mut rest: &'a [u8], text: &mut Vec<u8>) -> Option<&'a [u8]> {
-    loop {
-        let (byte, tail) = match rest {
-            [] => return None,
-            [b'\'', tail @ ..] => return Some(tail),
-            [b'\\', b'\'', tail @ ..] => (b'\'', tail),
             [byte, tail @ ..] => (*byte, tail),
         };
         text.push(byte);
