@@ -56,12 +56,14 @@ pub use scan::SCAN_KEYS_MAX;
 pub use strings::Strings;
 pub use watches::Watched;
 
-use electrode_replica::node::driver::Driver;
+use electrode_replica::{Builder, Group, RawNode};
 use thiserror::Error;
 
-/// Instantiates the driver for the store in this crate. Dependents reuse that code, even if they are not optimised.
-#[doc(hidden)]
-pub static DRIVER_STEP: fn(&mut Driver<KvStore>) -> bool = |driver| driver.step().is_ok();
+/// Returns a builder for member `id` of a group that replicates the store.
+#[inline(never)] // The replica is compiled here, so it is optimised even if the caller is not.
+pub fn node_builder(group: Group, id: u8) -> Builder<RawNode> {
+    RawNode::builder(group, id, KvStore::default)
+}
 
 /// Longest value. Commands are bounded by what carries them; this bounds what several APPENDs make.
 pub const VALUE_BYTES_MAX: usize = 1 << 20;

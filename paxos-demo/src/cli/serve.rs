@@ -18,7 +18,6 @@ use crate::redis::certificate::{Certificate, CertificateError};
 use crate::redis::doors::{Doors, Limits, UnixDoor};
 use crate::redis::passwords::{PasswordError, Passwords};
 use crate::replica::StartError;
-use crate::store::KvStore;
 use electrode_replica::node::config::{ConfigError, Durability};
 use electrode_replica::node::key_file::KeyFileError;
 use electrode_replica::storage::StorageError;
@@ -226,7 +225,7 @@ pub fn run_replica(args: &ReplicaArgs) -> Result<(), ServeError> {
 
 fn start_node(args: &ReplicaArgs, config: Group) -> Result<RawNode, OpenError> {
     let passwords = args.resp_passwords.clone();
-    let mut builder = RawNode::builder(config, args.id, KvStore::default)
+    let mut builder = crate::store::node_builder(config, args.id)
         .answers_again(true)
         .bootstrap(args.bootstrap)
         .replaces_lost(args.replace)

@@ -241,8 +241,10 @@ impl RawNode {
         Builder::with_launcher(group, id, Some(Box::new(launch)))
     }
 
-    /// Not generic, so that all applications share one copy of the replica, compiled with this crate.
-    #[inline(never)]
+    /// Not generic, so that all applications share one copy of the replica. A debug build compiles it once, with this crate. Other
+    /// builds compile it only where it is used.
+    #[cfg_attr(debug_assertions, inline(never))]
+    #[cfg_attr(not(debug_assertions), inline)]
     fn launch_boxed(
         machines: Maker<Box<dyn StateMachine>>,
         opened: Opened,
