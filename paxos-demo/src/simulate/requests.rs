@@ -217,6 +217,6 @@ impl World {
     /// Whether this frame is a clock report that the network drops.
     pub(super) fn loses_clock_report(&self, frame: &[u8]) -> bool {
         self.clients.expiry.as_ref().is_some_and(|workload| self.now < workload.clock_reports_lost_until)
-            && matches!(peer_message(frame), Some(PeerMessage::Host { .. }))
+            && matches!(peer_message(frame), Some(PeerMessage::Host { .. } | PeerMessage::Info(_)))
     }
 }
