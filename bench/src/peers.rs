@@ -218,8 +218,8 @@ pub fn note(system: System) -> Option<&'static str> {
              messages share datagrams as in `omnipaxos`.",
         ),
         System::Etcd => Some(
-            "etcd: does more work. It uses gRPC over TCP, keeps versions, and writes a log with fsync (here \
-             to tmpfs, where only the system call has a cost).",
+            "etcd: does more work. It uses gRPC over TCP, keeps versions, and writes a log with fsync (to \
+             tmpfs, where only the system call has a cost, unless the durability is `disk`).",
         ),
     }
 }

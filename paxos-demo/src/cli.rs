@@ -86,14 +86,19 @@ enum Program {
 
 /// Parses the arguments of this process, runs the subcommand and returns the exit code.
 pub fn main() -> u8 {
-    let matches =
-        Program::command().mut_subcommand("member", member::LaterRequest::augment_subcommands).get_matches();
+    let program = Program::command().mut_subcommand("member", member::LaterRequest::augment_subcommands);
+    #[cfg(not(electrode_server))]
+    let program = program.mut_subcommands(testbed::augment);
+    let matches = program.get_matches();
     if let Some(member) = matches.subcommand_matches("member")
         && let Ok(request) = member::LaterRequest::from_arg_matches(member)
     {
         return commands::exit_code(request.run(member).map(|()| EXIT_DONE), None);
     }
     match Program::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()) {
+        #[cfg(not(electrode_server))]
+        Program::Released(command) => testbed::run(*command, &matches),
+        #[cfg(electrode_server)]
         Program::Released(command) => commands::run_and_say(*command),
         Program::Recover(args) => commands::exit_code(recover::recover(&args).map(|()| EXIT_DONE), None),
     }

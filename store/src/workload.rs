@@ -31,8 +31,9 @@ pub use self::look::Look;
 use self::model::Model;
 use self::seconds::Seconds;
 pub use self::unanswered::Unanswered;
+use crate::VALUE_BYTES_MAX;
 use crate::session::{CommandTooLong, Group, Session, Step, random_id};
-use electrode_replica::wire::message::ClientReply;
+use electrode_replica::wire::message::{ClientReply, Packet, ReplyStatus};
 
 /// Slowest answer that the histogram tells apart from slower ones.
 const LATENCY_MAX: Duration = Duration::from_secs(60);
@@ -105,6 +106,21 @@ pub struct Outcome {
     pub p99_by_second: Vec<f64>,
 }
 
+impl Default for Outcome {
+    fn default() -> Self {
+        Self {
+            requests: 0,
+            seconds: 0.0,
+            checked: 0,
+            errors: 0,
+            error_samples: Vec::new(),
+            retries: 0,
+            latency: latencies(&[]),
+            p99_by_second: Vec::new(),
+        }
+    }
+}
+
 impl Outcome {
     /// Requests per second in the measured window.
     pub fn rate(&self) -> f64 {
@@ -154,12 +170,12 @@ pub fn run(socket: UdpSocket, group: &Group, load: Load, control: &Control) -> R
     if load.rate.is_some() {
         arrivals::be_punctual()?;
     }
+    if load.payload_bytes > VALUE_BYTES_MAX {
+        return Err(CommandTooLong { bytes: load.payload_bytes, max: VALUE_BYTES_MAX }.into());
+    }
     let mut run = Run::new(group, load, control);
     run.clients.iter_mut().take(1).for_each(|client| client.model.longest_command(&mut run.command));
-    let (bytes, max) = (run.command.len(), group.part_bytes_max());
-    if bytes > max {
-        return Err(CommandTooLong { bytes, max }.into());
-    }
+    group.check(&run.command)?;
     run.work(socket)?;
     Ok(run.outcome)
 }
@@ -188,6 +204,8 @@ struct Run<'a> {
     phase: Phase,
     window_start: Option<Instant>,
     seconds: Option<Seconds>,
+    /// Not yet reported to `control`.
+    written_bytes: u64,
     outcome: Outcome,
 }
 
@@ -220,16 +238,8 @@ impl<'a> Run<'a> {
             phase: Phase::WarmUp,
             window_start: None,
             seconds: None,
-            outcome: Outcome {
-                requests: 0,
-                seconds: 0.0,
-                checked: 0,
-                errors: 0,
-                error_samples: Vec::new(),
-                retries: 0,
-                latency: latencies(&[]),
-                p99_by_second: Vec::new(),
-            },
+            written_bytes: 0,
+            outcome: Outcome::default(),
         }
     }
 
@@ -247,7 +257,7 @@ impl<'a> Run<'a> {
             let now = Instant::now();
             // What has come belongs to the phase in which it came.
             for i in 0..received {
-                link.replies(self.group, i, now, |reply| self.on_reply(reply, now));
+                link.replies(self.group, i, now, |packet| self.on_packet(packet, now));
             }
             if let Some(arrivals) = &mut self.arrivals {
                 arrivals.advance(now);
@@ -260,6 +270,7 @@ impl<'a> Run<'a> {
             if received > 0 {
                 self.heard_at = now;
                 self.control.count(self.outcome.checked);
+                self.control.add_written_bytes(std::mem::take(&mut self.written_bytes));
             }
             if now >= scan_at {
                 scan_at = now + scan_interval;
@@ -341,14 +352,27 @@ impl<'a> Run<'a> {
         }
     }
 
-    fn on_reply(&mut self, reply: &ClientReply<'_>, now: Instant) {
-        let Some(&index) = self.by_id.get(&reply.client) else { return };
+    fn on_packet(&mut self, packet: &Packet<'_>, now: Instant) {
+        let (id, is_transfer) = match packet {
+            Packet::Reply(reply) => (reply.client, reply.status == ReplyStatus::Large),
+            Packet::Have(have) => (have.client, true),
+            Packet::Part(part) => (part.client, true),
+            _ => return,
+        };
+        let Some(&index) = self.by_id.get(&id) else { return };
         let client = &mut self.clients[index];
-        match client.session.on_reply(self.group, reply, now) {
+        match client.session.on_packet(self.group, packet, now) {
             Step::Wait(_) => {}
+            // The next window of a large command or result is not a retry.
+            Step::Send if is_transfer => {
+                if !self.outbox.contains(&index) {
+                    self.outbox.push(index);
+                }
+            }
             Step::Send => self.again(index),
             Step::Done => {
-                let verdict = client.model.check(reply.result);
+                let verdict = client.model.check(client.session.result(packet));
+                self.written_bytes += client.model.written_bytes();
                 let latency = now.saturating_duration_since(client.arrived);
                 self.outcome.checked += 1;
                 if self.phase == Phase::Measure {
@@ -356,8 +380,10 @@ impl<'a> Run<'a> {
                     self.seconds.iter_mut().for_each(|seconds| seconds.record(now, latency));
                     self.outcome.latency.saturating_record(latency.as_nanos() as u64);
                 }
-                if let Err(text) = verdict {
-                    let text = format!("{text} (reply {})", describe(reply));
+                if let Err(mut text) = verdict {
+                    if let Packet::Reply(reply) = packet {
+                        text = format!("{text} (reply {})", describe(reply));
+                    }
                     self.failed(index, text, now);
                 } else {
                     self.answered(index, now);

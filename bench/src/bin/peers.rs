@@ -6,11 +6,19 @@ use std::process::ExitCode;
 use bench::peers::{self, PeerRun, PeersReport, Shape, System, ratio, table};
 use bench::versus;
 use clap::Parser;
+use paxos_demo::bench::disk::RawDisk;
 use paxos_demo::bench::progress::Progress;
 use paxos_demo::bench::run::{self, Measured};
 use paxos_demo::bench::table::one_line;
+use paxos_demo::bench::traffic::{self, Traffic};
+use paxos_demo::cli::LinkArgs;
+use paxos_demo::config::Durability;
 use paxos_demo::report::{Batch, jumbo};
 use paxos_demo::stop::Stop;
+use paxos_demo::store::VALUE_BYTES_MAX;
+
+/// The OmniPaxos harness does not fragment commands.
+const OMNIPAXOS_VALUE_BYTES_MAX: u32 = 1024;
 
 /// Compare Electrode with other systems in interleaved runs, with the same namespaces and closed-loop clients.
 #[derive(Debug, Parser)]
@@ -39,9 +47,12 @@ struct Args {
     /// Requests per Prepare in Electrode: 1 or auto. The other systems use their own batching.
     #[arg(long, default_value = "auto")]
     batch: Batch,
-    /// Value size in bytes.
-    #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u16).range(0..=1024))]
-    payload_bytes: u16,
+    /// Value size in bytes, up to 1 MiB.
+    #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(..=VALUE_BYTES_MAX as i64))]
+    payload_bytes: u32,
+    /// Durability of Electrode. With `disk`, etcd keeps its log on the same disk, in $TMPDIR; otherwise on tmpfs.
+    #[arg(long, value_enum, default_value_t)]
+    durability: Durability,
     /// Percentage of requests that are reads [default: one in eight].
     #[arg(long, value_name = "PERCENT", value_parser = clap::value_parser!(u8).range(0..=100))]
     reads: Option<u8>,
@@ -51,6 +62,19 @@ struct Args {
     /// Write the report to this file.
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
+    #[command(flatten)]
+    links: LinkArgs,
+}
+
+/// A run in the JSON report.
+#[derive(serde::Serialize)]
+struct ReportedRun {
+    #[serde(flatten)]
+    run: PeerRun,
+    #[serde(flatten)]
+    traffic: Traffic,
+    durability: Durability,
+    links: LinkArgs,
 }
 
 fn main() -> ExitCode {
@@ -64,7 +88,7 @@ fn compare(args: &Args) -> Result<u8, Error> {
     let stop = Stop::on_signals()?;
     let mut notes: Vec<String> = Vec::new();
     let mut systems = args.systems.clone();
-    systems.retain(|system| match obstacle(*system) {
+    systems.retain(|system| match unsupported(*system, args).or_else(|| obstacle(*system)) {
         Some(reason) => {
             notes.push(format!("{} is skipped: {reason}", system.as_str()));
             false
@@ -74,34 +98,43 @@ fn compare(args: &Args) -> Result<u8, Error> {
     notes.extend(systems.iter().filter_map(|system| peers::note(*system)).map(str::to_owned));
     notes.extend(jumbo(args.mtu).map(|mtu| format!("The MTU between the members is {mtu}.")));
     notes.extend(args.reads.map(|percent| format!("{percent}% of the requests are reads.")));
+    notes.extend(args.links.is_emulated().then(|| args.links.to_string()));
+    if args.durability == Durability::Disk {
+        notes.push(RawDisk::measure(args.replicas.into(), args.seconds)?.to_string());
+    }
     notes.iter().for_each(|note| println!("{note}"));
 
     let mut progress = Progress::new(systems.len() * args.clients.len() * usize::from(args.repeat));
     let mut ours: Vec<Measured> = Vec::new();
     let mut runs: Vec<PeerRun> = Vec::new();
+    let mut traffic = Vec::new();
     let mut checked = 0;
     for repeat in 0..usize::from(args.repeat) {
         for clients in &args.clients {
             let shape = Shape {
                 replicas: args.replicas.into(),
                 clients: (*clients).into(),
-                payload_bytes: args.payload_bytes.into(),
+                payload_bytes: args.payload_bytes as usize,
                 reads: args.reads,
                 seconds: args.seconds,
                 batch: args.batch,
                 mtu: args.mtu,
             };
             for system in versus::turned(&systems, repeat) {
-                progress.begin(&format!("{}, clients: {clients}", system.as_str()));
+                let title = format!("{}, clients: {clients}", system.as_str());
+                progress.begin(&title);
                 let problems = if system == System::Etcd {
-                    let (run, outcome) = etcd(&shape, repeat, &stop)?;
+                    let (run, outcome, bytes) = etcd(&shape, args, repeat, &stop)?;
+                    traffic.push((title, bytes));
                     progress.end(&format!("{:.0} requests/s", run.throughput_rps));
                     checked += outcome.checked;
                     runs.push(run);
                     outcome.problems
                 } else {
-                    let spec = system.run_spec(&shape, repeat, program(system)?);
-                    let measured = run::measure(&spec, &stop, &mut progress)?;
+                    let mut spec = system.run_spec(&shape, repeat, program(system)?);
+                    spec.setting.durability = args.durability;
+                    let (measured, bytes) = run::measure_on(&spec, &args.links, &stop, &mut progress)?;
+                    traffic.push((title, bytes));
                     progress.end(&one_line(&measured.run));
                     checked += measured.checked;
                     runs.push(PeerRun::of(system, &measured.run));
@@ -118,7 +151,24 @@ fn compare(args: &Args) -> Result<u8, Error> {
     let ratios = ratio::ratios(&runs);
     let report = PeersReport { schema: versus::SCHEMA, host, notes, runs, ratios };
     let errors = report.runs.iter().map(|run| run.errors).sum();
-    Ok(report.publish(&table::comparison(&report), args.json.as_deref(), errors, checked)?)
+    println!("{}", table::comparison(&report));
+    let PeersReport { schema, host, notes, runs, ratios } = report;
+    let Args { durability, links, .. } = *args;
+    let runs = runs.into_iter().zip(&traffic).map(|(run, &(_, traffic))| ReportedRun {
+        run,
+        traffic,
+        durability,
+        links,
+    });
+    let report = versus::Report { schema, host, notes, runs: runs.collect(), ratios };
+    Ok(report.publish(&traffic::summary(&traffic), args.json.as_deref(), errors, checked)?)
+}
+
+/// Why a system cannot run with these options.
+fn unsupported(system: System, args: &Args) -> Option<String> {
+    let is_omnipaxos = system.program() == System::Omnipaxos.program();
+    (is_omnipaxos && (args.durability != Durability::Memory || args.payload_bytes > OMNIPAXOS_VALUE_BYTES_MAX))
+        .then(|| format!("its harness needs durability `memory` and values of at most {OMNIPAXOS_VALUE_BYTES_MAX} bytes"))
 }
 
 /// A program that was built beside this one.
@@ -143,11 +193,16 @@ fn obstacle(system: System) -> Option<String> {
 }
 
 #[cfg(feature = "etcd")]
-fn etcd(shape: &Shape, repeat: usize, stop: &Stop) -> Result<(PeerRun, peers::Checked), Error> {
-    Ok(peers::etcd::measure(shape, repeat, stop)?)
+fn etcd(
+    shape: &Shape,
+    args: &Args,
+    repeat: usize,
+    stop: &Stop,
+) -> Result<(PeerRun, peers::Checked, Traffic), Error> {
+    Ok(peers::etcd::measure_on(shape, args.durability, &args.links, repeat, stop)?)
 }
 
 #[cfg(not(feature = "etcd"))]
-fn etcd(_: &Shape, _: usize, _: &Stop) -> Result<(PeerRun, peers::Checked), Error> {
+fn etcd(_: &Shape, _: &Args, _: usize, _: &Stop) -> Result<(PeerRun, peers::Checked, Traffic), Error> {
     unreachable!("it has an obstacle")
 }

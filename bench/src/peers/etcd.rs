@@ -1,8 +1,8 @@
 //! etcd as Debian packs it (package `etcd-server`), in the same namespaces, under the same requests.
 //!
 //! It does other work than our replica, and more of it: gRPC over TCP with its clients and HTTP between its members,
-//! versions of every key, and a log with fsync. The log is on a tmpfs of its own (`members.rs`), so that no disk is
-//! measured. The client asks the leader, as ours does; its reads are linearizable, which is etcd's default.
+//! versions of every key, and a log with fsync. The log is on a private tmpfs, or with durability `disk` on the same disk
+//! as ours. The client asks the leader, as ours does; its reads are linearizable, which is etcd's default.
 
 mod load;
 mod members;
@@ -13,8 +13,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use electrode::fabric::{Fabric, FabricConfig, FabricError};
+use paxos_demo::bench::traffic::{self, Traffic};
 use paxos_demo::bench::under_load::WARM_UP;
-use paxos_demo::config::Batching;
+use paxos_demo::cli::LinkArgs;
+use paxos_demo::config::{Batching, Durability};
 use paxos_demo::measure::MachineCpu;
 use paxos_demo::report::{Batch, Latency, round};
 use paxos_demo::stop::Stop;
@@ -88,11 +90,25 @@ pub fn obstacle() -> Option<String> {
 
 /// Starts a group, loads it, checks every answer and removes it.
 pub fn measure(shape: &Shape, repeat: usize, stop: &Stop) -> Result<(PeerRun, Checked), EtcdError> {
+    measure_on(shape, Durability::Memory, &LinkArgs::default(), repeat, stop)
+        .map(|(run, checked, _)| (run, checked))
+}
+
+/// Like [`measure`], with this durability and these links between the members.
+pub fn measure_on(
+    shape: &Shape,
+    durability: Durability,
+    links: &LinkArgs,
+    repeat: usize,
+    stop: &Stop,
+) -> Result<(PeerRun, Checked, Traffic), EtcdError> {
     let fabric = Fabric::new(FabricConfig { hosts: shape.replicas + 1, ..FabricConfig::default() })?;
-    let mut members = Members::start(&fabric, shape.replicas)?;
+    let _links = links.apply(&fabric, shape.replicas)?;
+    let mut members = Members::start(&fabric, shape.replicas, durability == Durability::Disk)?;
     let client_host = fabric.host(shape.replicas).netns();
     let leader = await_leader(&mut members, |addresses| client_host.run(|| rpc::leader(addresses)), stop)?;
 
+    let sent_before = traffic::between_replicas(&fabric)?;
     let control = Arc::new(Control::default());
     let (window, outcome) = std::thread::scope(|scope| {
         let generator = scope.spawn(|| client_host.run(|| load::run(&leader, shape, Arc::clone(&control))));
@@ -102,7 +118,13 @@ pub fn measure(shape: &Shape, repeat: usize, stop: &Stop) -> Result<(PeerRun, Ch
         let window = window?;
         Ok::<_, EtcdError>((window, outcome??))
     })?;
-    Ok(report(shape, repeat, &window, &outcome))
+    let (run, checked) = report(shape, repeat, &window, &outcome);
+    let traffic = Traffic::new(
+        run.throughput_rps * shape.payload_bytes as f64,
+        Some(traffic::between_replicas(&fabric)?.saturating_sub(sent_before)),
+        control.written_bytes() * (shape.replicas as u64 - 1),
+    );
+    Ok((run, checked, traffic))
 }
 
 /// Address of the leader, once there is one and all members know it.

@@ -34,6 +34,7 @@ mod build;
 mod error;
 #[cfg(feature = "ebpf")]
 mod faults;
+mod links;
 mod netlink;
 pub mod netns;
 mod offload;
@@ -48,6 +49,7 @@ pub use self::bpf_fs::BpfFs;
 pub use self::error::FabricError;
 #[cfg(feature = "ebpf")]
 pub use self::faults::{FAULT_HOSTS_MAX, FaultCounts, Faults, LinkFaults};
+pub use self::links::{EmulatedLinks, HostTraffic, LinkProfile};
 pub use self::netns::NetNs;
 
 use self::netlink::{Mac, Netlink};

@@ -8,8 +8,8 @@ use std::os::fd::{AsFd, AsRawFd};
 use netlink_packet_core::{NLM_F_ACK, NLM_F_CREATE, NLM_F_DUMP, NLM_F_EXCL, NLM_F_REPLACE};
 use netlink_packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressMessage};
 use netlink_packet_route::link::{
-    BridgePortState, BridgeStpState, InfoBridge, InfoBridgePort, InfoData, InfoKind, InfoPortData, InfoVeth,
-    LinkAttribute, LinkFlags, LinkInfo, LinkMessage, State,
+    BridgePortState, BridgeStpState, InfoBridge, InfoBridgePort, InfoData, InfoKind, InfoPortData,
+    InfoPortKind, InfoVeth, LinkAttribute, LinkFlags, LinkInfo, LinkMessage, State,
 };
 use netlink_packet_route::neighbour::{NeighbourAttribute, NeighbourMessage, NeighbourState};
 use netlink_packet_route::route::{RouteAttribute, RouteHeader, RouteMessage, RouteProtocol, RouteType};
@@ -115,6 +115,25 @@ impl Netlink {
     pub fn set_gso_max(&self, name: &str, segments: u32) -> Result<(), FabricError> {
         let link = named(name, [LinkAttribute::GsoMaxSegs(segments)]);
         self.change(Message::SetLink(link), 0, &format!("set the GSO limit of {name} to {segments} segments"))
+    }
+
+    /// Stops the bridge from forwarding between this port and other isolated ports.
+    pub fn isolate_port(&self, index: u32) -> Result<(), FabricError> {
+        let mut link = LinkMessage::default();
+        link.header.index = index;
+        link.attributes.push(LinkAttribute::LinkInfo(vec![
+            LinkInfo::PortKind(InfoPortKind::Bridge),
+            LinkInfo::PortData(InfoPortData::BridgePort(vec![InfoBridgePort::Isolated(true)])),
+        ]));
+        self.change(Message::NewLink(link), 0, &format!("isolate bridge port {index}"))
+    }
+
+    /// The bytes that an interface has received and sent.
+    pub fn rx_tx_bytes(&self, name: &str) -> Result<Option<(u64, u64)>, FabricError> {
+        Ok(self.link(name)?.attributes.iter().find_map(|attribute| match attribute {
+            LinkAttribute::Stats64(stats) => Some((stats.rx_bytes, stats.tx_bytes)),
+            _ => None,
+        }))
     }
 
     /// Gives an interface an address that can be used at once.

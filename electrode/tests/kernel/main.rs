@@ -16,6 +16,7 @@ mod durability;
 #[cfg(feature = "cli")]
 mod elecctl;
 mod fabric_faults;
+mod fabric_links;
 mod gate;
 mod guard;
 mod hammer;

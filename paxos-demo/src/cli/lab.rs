@@ -1,11 +1,13 @@
 //! Options of the commands that the server build leaves out: the lab and the simulator.
 
+pub(crate) mod testbed;
 mod values;
 
 use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
 
+pub use self::testbed::LinkArgs;
 use self::values::{client_count, group_count, log_slots, mtu, replica_count, seconds, surviving_count};
 use super::choices::{BackendChoice, FastPathArgs, GroupArgs, HookChoice, Switch};
 use crate::lab::report::Batch;
@@ -78,7 +80,7 @@ pub struct BenchArgs {
     /// Requests per Prepare: 1 or auto.
     #[arg(long, value_delimiter = ',', default_value = "1")]
     pub batch: Vec<Batch>,
-    /// Value size in bytes.
+    /// Value size in bytes, up to 1 MiB.
     #[arg(long, value_delimiter = ',', default_value = "64")]
     pub payload_bytes: Vec<usize>,
     /// Message authentication: off, on or both.
@@ -172,7 +174,7 @@ pub struct LoadArgs {
     /// response.
     #[arg(long, value_delimiter = ',', value_parser = clap::value_parser!(u32).range(1..=10_000_000))]
     pub rate: Vec<u32>,
-    /// Value size in bytes.
+    /// Value size in bytes, up to 1 MiB.
     #[arg(long, value_delimiter = ',', default_value = "64")]
     pub payload_bytes: Vec<usize>,
     /// Percentages of requests that are reads, each from 0 to 100; the rest are writes [default: one in eight].

@@ -3,31 +3,37 @@
 //! A fresh group for every run. Within one repeat of one setting the backends run back to back, in turning
 //! order, so that a slow minute of the machine hits both sides of a ratio ([`crate::lab::report`]).
 
+pub mod disk;
 pub(crate) mod plan;
 pub mod plot;
 pub mod progress;
 pub mod run;
 pub mod table;
+pub mod traffic;
 pub mod under_load;
 mod verdict;
 
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
+use serde_json::json;
+
+use self::disk::RawDisk;
 use self::progress::Progress;
 use self::run::{Measured, RunSpec};
+use self::traffic::Traffic;
 pub(super) use self::verdict::results;
 pub use self::verdict::verdict;
 use crate::cli::stop::Stop;
-use crate::cli::{BackendChoice, BenchArgs, EXIT_DONE, EXIT_USAGE, PlotArgs};
+use crate::cli::testbed::Testbed;
+use crate::cli::{BackendChoice, BenchArgs, EXIT_DONE, EXIT_USAGE, LinkArgs, PlotArgs};
 use crate::lab::cluster::ClusterError;
 use crate::lab::measure;
 use crate::lab::report::{Host, Report};
 use crate::lab::runner::{self, Results};
-use crate::lab::workload::{self, LoadError};
-use crate::store::session::Group;
-use electrode_replica::node::config::ClusterConfig;
+use crate::lab::workload::LoadError;
+use crate::store::VALUE_BYTES_MAX;
+use electrode_replica::node::config::Durability;
 
 /// Why a comparison was not made.
 #[derive(Debug, thiserror::Error)]
@@ -114,24 +120,56 @@ impl BenchError {
 
 /// Runs the comparison; the exit code tells whether every answer was right.
 pub fn run(args: &BenchArgs, stop: &Stop) -> Result<u8, BenchError> {
+    run_on(args, &Testbed::default(), stop)
+}
+
+pub(crate) fn run_on(args: &BenchArgs, testbed: &Testbed, stop: &Stop) -> Result<u8, BenchError> {
     if let Some(reason) = wrong_use(args) {
         eprintln!("error: {reason}");
         return Ok(EXIT_USAGE);
     }
-    let plan = plan::plan(args);
+    let mut plan = plan::plan(args);
+    plan.iter_mut().for_each(|spec| spec.program.clone_from(&testbed.program));
     runner::run(plan.len(), args.json.as_deref(), |progress| {
-        let measured = run_all(&plan, stop, progress)?;
+        let (measured, traffic) = run_all_on(&plan, &testbed.links, stop, progress)?;
+        let writers = args.replicas.iter().max().filter(|_| args.durability.contains(&Durability::Disk));
+        let disk = writers.map(|writers| RawDisk::measure(*writers, args.seconds)).transpose()?;
+        let titled: Vec<_> = plan.iter().map(RunSpec::title).zip(traffic.iter().copied()).collect();
         let report = report(&measured);
         let mut results = results(&report, &measured);
         results
             .errors
             .extend(args.at_least.and_then(|floor| verdict::below(&report, floor, args.repeat.into())));
         Ok(Results {
-            text: table::comparison(&report).to_string(),
+            text: format!("{}\n{}", table::comparison(&report), appendix(&titled, &testbed.links, disk)),
+            json: report.to_json_with(&json_fields(&traffic, testbed, disk)),
             plot: args.plot.clone().zip(Some(report)),
             ..results
         })
     })
+}
+
+/// The byte figures of the runs, followed by the links and the disk on which they ran.
+pub(super) fn appendix(runs: &[(String, Traffic)], links: &LinkArgs, disk: Option<RawDisk>) -> String {
+    let mut lines = vec![traffic::summary(runs).to_string()];
+    lines.extend(links.is_emulated().then(|| links.to_string()));
+    lines.extend(disk.map(|disk| disk.to_string()));
+    lines.join("\n")
+}
+
+/// The same for a JSON report, whose released type cannot gain fields. `traffic` has one entry per run.
+pub(super) fn json_fields(
+    traffic: &[Traffic],
+    testbed: &Testbed,
+    disk: Option<RawDisk>,
+) -> [(&'static str, serde_json::Value); 4] {
+    let program = testbed.program.as_deref().map(Path::to_string_lossy);
+    [
+        ("program", json!(program)),
+        ("links", json!(testbed.links)),
+        ("raw_disk", json!(disk)),
+        ("traffic", json!(traffic)),
+    ]
 }
 
 /// Draws reports that were written before.
@@ -171,23 +209,30 @@ fn wrong_use(args: &BenchArgs) -> Option<String> {
     if args.at_least.is_some() && args.each_offload {
         return Some("--at-least applies to ebpf as a whole: omit --each-offload".to_owned());
     }
-    let any: SocketAddr = (Ipv4Addr::LOCALHOST, 1).into();
-    let max = workload::payload_bytes_max(&Group::new(&ClusterConfig::new(1, vec![any])));
-    let too_long = args.payload_bytes.iter().find(|bytes| **bytes > max)?;
-    Some(format!("--payload-bytes {too_long}: one datagram holds values of up to {max} bytes"))
+    let too_long = args.payload_bytes.iter().find(|bytes| **bytes > VALUE_BYTES_MAX)?;
+    Some(format!("--payload-bytes {too_long}: a value has at most {VALUE_BYTES_MAX} bytes"))
 }
 
 /// Makes the runs one after the other; stops at the first that cannot be made.
 pub fn run_all(plan: &[RunSpec], stop: &Stop, progress: &mut Progress) -> Result<Vec<Measured>, BenchError> {
+    Ok(run_all_on(plan, &LinkArgs::default(), stop, progress)?.0)
+}
+
+fn run_all_on(
+    plan: &[RunSpec],
+    links: &LinkArgs,
+    stop: &Stop,
+    progress: &mut Progress,
+) -> Result<(Vec<Measured>, Vec<Traffic>), BenchError> {
     plan.iter()
         .map(|spec| {
             progress.begin(&spec.title());
-            let measured = run::measure(spec, stop, progress)?;
+            let (measured, traffic) = run::measure_on(spec, links, stop, progress)?;
             progress.end(&table::one_line(&measured.run));
             for problem in &measured.problems {
                 progress.note(&format!("    wrong: {problem}"));
             }
-            Ok(measured)
+            Ok((measured, traffic))
         })
         .collect()
 }
@@ -269,8 +314,8 @@ pub(crate) mod tests {
     fn what_cannot_be_is_refused_before_anything_starts() {
         assert_eq!(wrong_use(&args("")), None);
         assert!(wrong_use(&args("--backends udp,auto")).unwrap().contains("name the backends"));
-        let text = wrong_use(&args("--payload-bytes 64,1400")).unwrap();
-        assert!(text.contains("--payload-bytes 1400"), "{text}");
-        assert_eq!(wrong_use(&args("--payload-bytes 0,1300")), None);
+        let text = wrong_use(&args("--payload-bytes 64,1048577")).unwrap();
+        assert!(text.contains("--payload-bytes 1048577"), "{text}");
+        assert_eq!(wrong_use(&args("--payload-bytes 0,1048576")), None);
     }
 }

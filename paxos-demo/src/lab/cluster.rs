@@ -27,7 +27,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use electrode::fabric::Fabric;
+use electrode::fabric::{EmulatedLinks, Fabric};
 
 use self::dir::Dir;
 pub use self::error::ClusterError;
@@ -38,9 +38,9 @@ use self::process::ReplicaProcess;
 use self::settings::Settings;
 pub use self::spec::Spec;
 use self::xdp_ports::XdpPorts;
-use crate::cli::BackendChoice;
 use crate::cli::privileges;
 use crate::cli::stop::Stop;
+use crate::cli::{BackendChoice, LinkArgs};
 use crate::store::client::{Client, open_socket};
 use crate::store::session::Group;
 use electrode_replica::core::status::RoleName;
@@ -65,6 +65,9 @@ pub struct Cluster {
     /// Which of them have been started before, in this cluster or an earlier one in the same directory.
     began: Vec<bool>,
     programs: Vec<PathBuf>,
+    /// Which of them have lost their data directory since their last start.
+    wiped: Vec<bool>,
+    links: Option<EmulatedLinks>,
     _xdp_ports: XdpPorts,
     place: Place,
     kernel_logs: KernelLogs,
@@ -77,13 +80,31 @@ pub struct Cluster {
 impl Cluster {
     /// Starts a group and waits until all of it serves. The children die with the calling thread.
     pub fn start(spec: Spec, stop: &Stop) -> Result<Self, ClusterError> {
+        Self::start_on(spec, &LinkArgs::default(), stop)
+    }
+
+    /// Like [`Cluster::start`], with these links between the replicas.
+    pub(super) fn start_on(spec: Spec, links: &LinkArgs, stop: &Stop) -> Result<Self, ClusterError> {
         let mut cluster = Self::prepare(spec)?;
+        cluster.emulate(links)?;
         for id in 0..cluster.spec.replicas {
             cluster.spawn(id)?;
         }
         cluster.await_ready(READY_TIMEOUT, stop)?;
         cluster.settings.keep();
         Ok(cluster)
+    }
+
+    /// Replaces the direct links between the replicas.
+    pub(super) fn emulate(&mut self, links: &LinkArgs) -> Result<(), ClusterError> {
+        match &self.place {
+            _ if !links.is_emulated() => {}
+            Place::Fabric(fabric) => self.links = links.apply(fabric, self.spec.replicas)?,
+            Place::Loopback { reason } => {
+                return Err(ClusterError::system("emulate links")(io::Error::other(reason.clone())));
+            }
+        }
+        Ok(())
     }
 
     fn prepare(spec: Spec) -> Result<Self, ClusterError> {
@@ -152,6 +173,8 @@ impl Cluster {
             replicas,
             began,
             programs,
+            wiped: vec![false; spec.replicas],
+            links: None,
             _xdp_ports: xdp_ports,
             place,
             kernel_logs,
@@ -188,6 +211,9 @@ impl Cluster {
             // A supervisor that repeats this would not notice a lost disk (D6).
             command.arg("--bootstrap");
             self.began[id] = true;
+        }
+        if std::mem::take(&mut self.wiped[id]) {
+            command.arg("--replace");
         }
         if let Some(resp) = self.resp_address(id) {
             command.arg("--resp").arg(resp.to_string());
@@ -308,6 +334,16 @@ impl Cluster {
     /// Ends a replica at once, as a crash would.
     pub fn kill(&mut self, id: usize) -> io::Result<()> {
         self.replicas[id].take().map_or(Ok(()), |mut process| process.kill())
+    }
+
+    /// Deletes the data directory of a killed replica, which then restarts as a replacement.
+    pub(super) fn wipe(&mut self, id: usize) -> io::Result<()> {
+        let dir = data_dir(self.dir.path(), id);
+        if self.spec.durability == Durability::Process {
+            self.kernel_logs.forget(&dir);
+        }
+        self.wiped[id] = true;
+        std::fs::remove_dir_all(dir)
     }
 
     /// Has a replica leave the group, as for a restart that was planned.

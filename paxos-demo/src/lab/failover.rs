@@ -142,7 +142,7 @@ fn measure(args: &FailoverArgs, stop: &Stop, progress: &mut Progress) -> Result<
         Ok(cluster.restart(id)?)
     };
     let load = args.rate.map(|rate| Load { rate: Some(rate.into()), ..Load::closed(SESSIONS, 64) });
-    let ((), mut outcomes) =
+    let ((), mut outcomes, _) =
         under_loads(std::slice::from_mut(&mut cluster), load.as_slice(), stop, progress, |watch| {
             watch.begin(CALM * args.kills);
             let (clusters, progress) = watch.parts();

@@ -17,6 +17,8 @@ use crate::cli::stop::Stop;
 
 /// Requests that can be under way.
 const SESSIONS: usize = 512;
+/// Limits the sessions for large values, because each session adds its keys to the state.
+const IN_FLIGHT_BYTES: usize = 1 << 20;
 /// Between two looks at the replicas, and how long each waits for them.
 const LOOK: Duration = Duration::from_millis(100);
 
@@ -38,16 +40,17 @@ impl<'a> HalfLoad<'a> {
     /// Measures the full rate of a group, for so long at most.
     pub fn find(
         cluster: &mut Cluster,
-        clients: usize,
+        closed: Load,
         length: Duration,
         stop: &'a Stop,
         progress: &'a mut Progress,
     ) -> Result<Self, BenchError> {
-        let load = Load { together: clients, ..Load::closed(clients, 64) };
+        let load = Load { together: closed.clients, ..closed };
         let mut half = Self { load, stop, progress };
         let full = half.undisturbed(cluster, length.min(FULL_MAX))?;
-        let rate = Some(full.rate() / 2.0);
-        Ok(Self { load: Load { clients: SESSIONS.max(clients), rate, ..load }, ..half })
+        let rate = Some(full.rate().max(1.0) / 2.0);
+        let clients = SESSIONS.min(IN_FLIGHT_BYTES / load.payload_bytes.max(1)).max(load.clients);
+        Ok(Self { load: Load { clients, rate, ..load }, ..half })
     }
 
     /// Requests a second.
@@ -84,6 +87,10 @@ impl Window<'_, '_> {
     pub fn look(&mut self) -> Result<Vec<Option<NodeStatus>>, BenchError> {
         self.watch.until(self.watch.passed() + LOOK)?;
         Ok(self.watch.clusters()[0].statuses(LOOK)?)
+    }
+
+    pub fn watch(&self) -> &Watch<'_> {
+        self.watch
     }
 
     /// Looks until so much of the window has passed.

@@ -12,6 +12,7 @@ use super::bench::table::{grouped, short, table};
 use super::cluster::{Cluster, Spec};
 use super::half_load::{HalfLoad, Window};
 use super::report::{Latency, median};
+use super::workload::Load;
 use crate::cli::RegroupArgs;
 use crate::cli::stop::Stop;
 use crate::lab::runner::{self, Results};
@@ -43,7 +44,7 @@ fn measure(args: &RegroupArgs, stop: &Stop, progress: &mut Progress) -> Result<R
     let mut members = members.map_err(failed)?.timeout(PATIENCE);
 
     let length = Duration::from_secs_f64(args.seconds);
-    let mut half = HalfLoad::find(&mut steady, args.clients, length, stop, progress)?;
+    let mut half = HalfLoad::find(&mut steady, Load::closed(args.clients, 64), length, stop, progress)?;
     let (mut pairs, mut errors) = (Vec::new(), 0);
     for _ in 0..args.repeat {
         let calm = half.undisturbed(&mut steady, length)?;

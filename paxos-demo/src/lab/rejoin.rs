@@ -4,19 +4,25 @@ use std::time::{Duration, Instant};
 
 use serde::Serialize;
 
-use super::bench::BenchError;
+use super::bench::disk::RawDisk;
 use super::bench::progress::Progress;
+use super::bench::run::bytes_sent;
 use super::bench::table::{grouped, short, table};
+use super::bench::traffic::Traffic;
+use super::bench::{self, BenchError};
 use super::cluster::{Cluster, ClusterError, Spec};
-use super::half_load::{HalfLoad, Window};
+use super::half_load::HalfLoad;
 use super::measure;
 use super::report::{Latency, median, round};
+use super::workload::{Load, Outcome};
 use crate::cli::RejoinArgs;
 use crate::cli::stop::Stop;
+use crate::cli::testbed::RejoinOptions;
 use crate::lab::runner::{self, Results};
 use crate::store::Strings;
 use crate::store::command::Command;
 use electrode_replica::core::status::RoleName;
+use electrode_replica::node::config::Durability;
 use electrode_replica::node::process::NodeStatus;
 
 /// Bytes of a value of the state.
@@ -27,6 +33,8 @@ const AT_ONCE: u64 = 900;
 const PATIENCE: Duration = Duration::from_secs(600);
 /// Ops that a follower may be behind: they are asked one after the other.
 const LAG_OPS: u64 = 10_000;
+/// How often the status of an idle group is polled.
+const POLL: Duration = Duration::from_millis(50);
 
 /// `rejoin --json`.
 #[derive(Clone, Debug, Serialize)]
@@ -72,30 +80,72 @@ pub struct Rejoin {
 
 /// Runs it and returns the exit code.
 pub fn run(args: &RejoinArgs, stop: &Stop) -> Result<u8, BenchError> {
-    runner::run(1 + 2 * usize::from(args.repeat), args.json.as_deref(), |progress| {
-        measure(args, stop, progress)
+    run_with(args, &RejoinOptions::default(), stop)
+}
+
+pub(crate) fn run_with(args: &RejoinArgs, options: &RejoinOptions, stop: &Stop) -> Result<u8, BenchError> {
+    let windows = if options.idle { 1 } else { 2 };
+    runner::run(1 + windows * usize::from(args.repeat), args.json.as_deref(), |progress| {
+        measure(args, options, stop, progress)
     })
 }
 
-fn measure(args: &RejoinArgs, stop: &Stop, progress: &mut Progress) -> Result<Results, BenchError> {
+fn measure(
+    args: &RejoinArgs,
+    options: &RejoinOptions,
+    stop: &Stop,
+    progress: &mut Progress,
+) -> Result<Results, BenchError> {
     let system = ClusterError::system;
-    let spec = Spec::of(args.replicas, &args.group).map_err(system("locate this executable"))?;
+    let testbed = &options.testbed;
+    let mut spec = Spec::of(args.replicas, &args.group).map_err(system("locate this executable"))?;
+    spec.program = testbed.program.clone().unwrap_or(spec.program);
     let mut cluster = Cluster::start(spec, stop)?;
     fill(&cluster, args.state_mb, stop)?;
+    // Filling is not measured, and would take long on slow links.
+    cluster.emulate(&testbed.links)?;
 
     let length = Duration::from_secs_f64(args.seconds);
-    let mut half = HalfLoad::find(&mut cluster, args.clients, length, stop, progress)?;
+    let load = Load::closed(args.clients, options.payload_bytes.unwrap_or(64) as usize);
+    let mut half = HalfLoad::find(&mut cluster, load, length, stop, progress)?;
 
-    let mut rejoins = Vec::new();
+    let (mut rejoins, mut traffic) = (Vec::new(), Vec::new());
     for _ in 0..args.repeat {
         let before = half.undisturbed(&mut cluster, length)?;
-        let id = follower(&cluster)?;
+        let (id, keys) = follower(&cluster)?;
+        // The keys beyond those of `fill` belong to the clients.
+        let filled = args.state_mb * 1_000_000;
+        let state_bytes =
+            filled + keys.saturating_sub(filled / VALUE_BYTES as u64) * load.payload_bytes as u64;
         cluster.kill(id).map_err(system("kill a follower"))?;
+        if options.wipe {
+            cluster.wipe(id).map_err(system("delete a follower's data directory"))?;
+        }
         stop.pause(Duration::from_secs(args.away.into()))?;
+        let sent_before = bytes_sent(&cluster)?.unwrap_or_default();
         let started = Instant::now();
         cluster.restart(id)?;
-        let ((seconds, leader_mb), meanwhile) =
-            half.during(&mut cluster, |window| await_return(window, id, started))?;
+        let (((seconds, leader_mb), sent, written), meanwhile) = if options.idle {
+            let returned = await_return(id, started, || {
+                stop.pause(POLL)?;
+                cluster.check_alive()?;
+                Ok(cluster.statuses(POLL)?)
+            })?;
+            ((returned, bytes_sent(&cluster)?, 0), Outcome::default())
+        } else {
+            half.during(&mut cluster, |window| {
+                let returned = await_return(id, started, || window.look())?;
+                Ok((returned, bytes_sent(&window.watch().clusters()[0])?, window.watch().written_bytes()))
+            })?
+        };
+        // A follower that kept its log fetches only the new writes.
+        let fetched =
+            if options.wipe || args.group.durability == Durability::Memory { state_bytes } else { 0 };
+        traffic.push(Traffic::new(
+            (fetched + written) as f64 / seconds,
+            sent.map(|sent| sent.saturating_sub(sent_before)),
+            fetched + written * (args.replicas as u64 - 1),
+        ));
         rejoins.push(Rejoin {
             before_us: Latency::of(&before.latency),
             meanwhile_us: Latency::of(&meanwhile.latency),
@@ -124,7 +174,17 @@ fn measure(args: &RejoinArgs, stop: &Stop, progress: &mut Progress) -> Result<Re
         rejoins,
     };
     let errors = report.rejoins.iter().map(|rejoin| rejoin.errors).sum();
-    Ok(Results::new(text(&report), &report, runner::bad_responses(errors)))
+    drop(cluster);
+    let on_disk = args.group.durability == Durability::Disk;
+    let disk = on_disk.then(|| RawDisk::measure(args.replicas, args.seconds)).transpose()?;
+    let mut json = serde_json::json!(report);
+    for (name, value) in bench::json_fields(&traffic, testbed, disk) {
+        json[name] = value;
+    }
+    let titled: Vec<_> = traffic.into_iter().map(|run| ("catching up".to_owned(), run)).collect();
+    let text = if options.idle { idle_text(&report) } else { text(&report) };
+    let text = format!("{text}\n{}", bench::appendix(&titled, &testbed.links, disk));
+    Ok(Results::new(text, &json, runner::bad_responses(errors)))
 }
 
 /// Writes so many MB.
@@ -148,27 +208,28 @@ fn fill(cluster: &Cluster, state_mb: u64, stop: &Stop) -> Result<(), BenchError>
     Ok(())
 }
 
-fn follower(cluster: &Cluster) -> Result<usize, BenchError> {
+/// Returns the ID of a follower and the number of its keys.
+fn follower(cluster: &Cluster) -> Result<(usize, u64), BenchError> {
     let statuses = cluster.statuses(Duration::from_secs(2))?;
     let found = statuses.iter().flatten().find(|status| status.replica.role == RoleName::Follower);
     let source = std::io::ErrorKind::TimedOut.into();
     found
-        .map(|status| status.replica.id.index())
+        .map(|status| (status.replica.id.index(), status.replica.keys))
         .ok_or(BenchError::System { action: "find a follower", source })
 }
 
 /// Seconds until a replica has everything, and the memory of the leader meanwhile.
 fn await_return(
-    window: &mut Window<'_, '_>,
     id: usize,
     started: Instant,
+    mut poll: impl FnMut() -> Result<Vec<Option<NodeStatus>>, BenchError>,
 ) -> Result<(f64, (u64, u64)), BenchError> {
     let system = BenchError::system;
     let resident =
         |status: &NodeStatus| resident_mb(status.node.pid).map_err(system("read the leader's memory"));
     let mut memory: Option<(u64, u64)> = None;
     loop {
-        let statuses = window.look()?;
+        let statuses = poll()?;
         for leader in statuses.iter().flatten().filter(|status| status.replica.role == RoleName::Leader) {
             let now = resident(leader)?;
             let (first, most) = memory.unwrap_or((now, now));
@@ -192,6 +253,15 @@ fn resident_mb(pid: u32) -> std::io::Result<u64> {
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
     let kib = line.and_then(|line| line.split_ascii_whitespace().next()?.parse::<u64>().ok());
     kib.map(|kib| kib * 1024 / 1_000_000).ok_or_else(|| std::io::Error::other("no VmRSS"))
+}
+
+fn idle_text(report: &RejoinReport) -> String {
+    let RejoinReport { replicas, state_mb, backend, rejoins, .. } = report;
+    let seconds =
+        median(&rejoins.iter().map(|rejoin| rejoin.seconds).collect::<Vec<_>>()).unwrap_or_default();
+    format!(
+        "One of {replicas} idle replicas rejoined with a state of {state_mb} MB ({backend}): median {seconds:.2} s."
+    )
 }
 
 fn text(report: &RejoinReport) -> String {

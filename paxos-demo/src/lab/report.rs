@@ -348,10 +348,18 @@ impl Report {
 
     /// The file's text: a line for each run and each ratio, so that what changes between reports is readable.
     pub fn to_json(&self) -> String {
+        self.to_json_with(&[])
+    }
+
+    /// Like [`Report::to_json`], with additional top-level fields.
+    pub(super) fn to_json_with(&self, fields: &[(&str, serde_json::Value)]) -> String {
         let Self { schema, host, runs, summary } = self;
+        let fields: String = fields.iter().map(|(name, value)| format!(",\n\"{name}\":{value}")).collect();
         let host = json(host);
         let (runs, summary) = (lines(runs), lines(summary));
-        format!("{{\"schema\":{schema},\n\"host\":{host},\n\"runs\":[{runs}],\n\"summary\":[{summary}]}}\n")
+        format!(
+            "{{\"schema\":{schema},\n\"host\":{host},\n\"runs\":[{runs}],\n\"summary\":[{summary}]{fields}}}\n"
+        )
     }
 }
 

@@ -131,7 +131,7 @@ fn what_cannot_be_is_said_and_what_to_try() {
         0 => assert!(text.contains("no request completed in a measurement window"), "{text}"),
         _ => assert!(text.contains("lower --rate") && text.contains("--clients"), "{text}"),
     }
-    let text = said(&cluster, "--payload-bytes 64,5000 --seconds 0.1", 1);
+    let text = said(&cluster, "--payload-bytes 64,2000000 --seconds 0.1", 1);
     assert!(text.contains("--payload-bytes") && text.contains("shorter"), "{text}");
     assert!(said(&cluster, "--start-at 5", 2).contains("takes a Unix time"));
     let missing = said(&cluster, "--join no.json", 1);

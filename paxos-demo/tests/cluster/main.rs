@@ -13,6 +13,7 @@ mod faults;
 mod follower_reads;
 mod groups;
 mod kernel_reads;
+mod links;
 mod load;
 mod measuring;
 mod member_health;

@@ -74,9 +74,9 @@ fn wrong_use_is_2_and_failure_is_1_with_a_reason() {
     for arguments in [&["bench", "--batch", "7"][..], &["replica"], &["nonsense"], &[]] {
         assert_eq!(run(arguments).status.code(), Some(2), "{arguments:?}");
     }
-    let output = run(&["bench", "--payload-bytes", "5000"]);
+    let output = run(&["bench", "--payload-bytes", "2000000"]);
     assert_eq!(output.status.code(), Some(2));
-    assert!(stderr(&output).contains("--payload-bytes 5000"), "{}", stderr(&output));
+    assert!(stderr(&output).contains("--payload-bytes 2000000"), "{}", stderr(&output));
 
     let dir = tempfile::tempdir().unwrap();
     let config = dir.path().join("cluster.toml");

@@ -53,6 +53,18 @@ impl BatchSocket {
         }
     }
 
+    /// For values that span many datagrams, whose bursts would overflow the default receive buffer.
+    pub(super) fn for_fragments(socket: UdpSocket) -> Self {
+        let bytes: libc::c_int = 16 << 20;
+        let (fd, size) = (socket.as_raw_fd(), size_of_val(&bytes) as libc::socklen_t);
+        // The first is capped by `net.core.rmem_max`, and the second needs CAP_NET_ADMIN.
+        for option in [libc::SO_RCVBUF, libc::SO_RCVBUFFORCE] {
+            // SAFETY: the pointer and the size describe `bytes`.
+            unsafe { libc::setsockopt(fd, libc::SOL_SOCKET, option, (&raw const bytes).cast(), size) };
+        }
+        Self::new(socket, BATCH_MAX)
+    }
+
     /// From now on each datagram leaves by itself.
     #[must_use]
     pub fn apart(self) -> Self {

@@ -25,6 +25,7 @@ pub enum Phase {
 pub struct Control {
     phase: AtomicU8,
     answered: AtomicU64,
+    written_bytes: AtomicU64,
     /// How the names of all keys begin, for a group that has other ones, too.
     prefix: Option<&'static str>,
     /// The sessions that had such keys.
@@ -68,6 +69,16 @@ impl Control {
     /// Tells the owner how many requests were answered so far.
     pub fn count(&self, answered: u64) {
         self.answered.store(answered, Ordering::Relaxed);
+    }
+
+    /// Bytes of the values that were written so far.
+    pub fn written_bytes(&self) -> u64 {
+        self.written_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Counts the values of acknowledged writes.
+    pub fn add_written_bytes(&self, bytes: u64) {
+        self.written_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
     /// Where the run is to be.

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use electrode::abi::HEADER_BYTES;
 use electrode_replica::client::rows::Rows;
-use electrode_replica::wire::message::{ClientReply, Packet, TAG_ROW_REPLY};
+use electrode_replica::wire::message::{Packet, TAG_ROW_REPLY};
 
 use super::Load;
 use super::batch_socket::BatchSocket;
@@ -34,7 +34,12 @@ impl Link {
         socket.connect(group.members()[member])?;
         // Long enough to sleep in, short enough that a lost packet is noticed soon after its retry time.
         socket.set_read_timeout(Some((group.retry() / 4).max(Duration::from_millis(1))))?;
-        let socket = BatchSocket::new(socket, load.clients);
+        let is_large = load.payload_bytes > super::payload_bytes_max(group);
+        let socket = if is_large {
+            BatchSocket::for_fragments(socket)
+        } else {
+            BatchSocket::new(socket, load.clients)
+        };
         Ok(Self {
             socket: if load.apart { socket.apart() } else { socket },
             rows: (load.reads.is_some_and(|percent| percent > 0) && !load.apart && load.clients > 1)
@@ -81,16 +86,12 @@ impl Link {
     }
 
     /// Hands on the replies in datagram `i` of those last received.
-    pub fn replies(&mut self, group: &Group, i: usize, now: Instant, mut take: impl FnMut(&ClientReply<'_>)) {
+    pub fn replies(&mut self, group: &Group, i: usize, now: Instant, take: impl FnMut(&Packet<'_>)) {
         let datagram = self.socket.datagram(i);
-        let Some(rows) = &mut self.rows else { return group.parse_reply(datagram).iter().for_each(take) };
+        let Some(rows) = &mut self.rows else { return group.parse(datagram).iter().for_each(take) };
         if datagram.get(HEADER_BYTES) == Some(&TAG_ROW_REPLY) {
             self.credit = VAIN_MAX;
         }
-        rows.receive(group, datagram, now, |packet| {
-            if let Packet::Reply(reply) = packet {
-                take(reply);
-            }
-        });
+        rows.receive(group, datagram, now, take);
     }
 }

@@ -156,11 +156,18 @@ impl Model {
         encoded.expect("a short key");
     }
 
+    /// The size of the value that the last command writes, or 0.
+    pub fn written_bytes(&self) -> u64 {
+        if matches!(self.asked, Asked::Set { .. }) { self.value.len() as u64 } else { 0 }
+    }
+
     /// Checks the answer to the last command and remembers what it did.
     pub fn check(&mut self, result: &[u8]) -> Result<(), String> {
         let outcome = Outcome::parse(result).map_err(|error| format!("malformed response: {error}"))?;
-        let wrong =
-            |expected: &str| Err(format!("{:?} returned {outcome:?}, expected {expected}", self.asked));
+        let wrong = |expected: &str| {
+            let outcome = format!("{outcome:?}");
+            Err(format!("{:?} returned {outcome:.400}, expected {expected}", self.asked))
+        };
         match self.asked {
             Asked::Set { key, counter } => {
                 if outcome != Outcome::Done {

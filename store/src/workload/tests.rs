@@ -280,10 +280,10 @@ fn a_group_that_is_silent_is_counted_and_ends() {
 }
 
 #[test]
-fn values_that_fit_no_datagram_are_refused() {
+fn values_that_the_store_cannot_hold_are_refused() {
     let ([socket], config) = sockets();
     let group = Group::new(&config);
-    let max = payload_bytes_max(&group);
+    let max = VALUE_BYTES_MAX;
     let control = Control::default();
     control.enter(Phase::Abort);
     let try_size =

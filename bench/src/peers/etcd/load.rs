@@ -114,7 +114,10 @@ impl Run {
             let now = Instant::now();
             self.asked.borrow_mut()[number] = None;
             let verdict = match executed {
-                Ok(()) => model.check(&result),
+                Ok(()) => {
+                    self.control.add_written_bytes(model.written_bytes());
+                    model.check(&result)
+                }
                 Err(error) => Err(error.to_string()),
             };
             // What has come belongs to the phase in which it came.

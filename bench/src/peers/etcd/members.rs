@@ -1,4 +1,4 @@
-//! The members of an etcd group as processes: one a virtual host, with a log on a tmpfs that nobody else sees.
+//! The members of an etcd group as processes: one a virtual host, with a log on a private tmpfs or on disk.
 
 use std::process::Command;
 
@@ -18,12 +18,12 @@ const ON_TMPFS: &str = "mount -t tmpfs tmpfs /dev/shm && exec \"$@\"";
 pub struct Members {
     processes: Vec<ReplicaProcess>,
     addresses: Vec<String>,
-    _logs: TempDir,
+    dir: TempDir,
 }
 
 impl Members {
     /// Starts so many members on the first hosts of the fabric. They die with the calling thread.
-    pub fn start(fabric: &Fabric, count: usize) -> Result<Self, EtcdError> {
+    pub fn start(fabric: &Fabric, count: usize, on_disk: bool) -> Result<Self, EtcdError> {
         let logs = tempfile::Builder::new()
             .prefix("bench-etcd-")
             .tempdir()
@@ -33,13 +33,17 @@ impl Members {
         let mut members = Self {
             processes: Vec::with_capacity(count),
             addresses: (0..count).map(|id| url(id, CLIENT_PORT)).collect(),
-            _logs: logs,
+            dir: logs,
         };
         for id in 0..count {
-            let mut command = Command::new("unshare");
-            command.args(["--mount", "--propagation", "private", "sh", "-c", ON_TMPFS, "sh", PROGRAM]);
+            let mut command = Command::new(if on_disk { PROGRAM } else { "unshare" });
+            if on_disk {
+                command.arg("--data-dir").arg(members.dir.path().join(format!("member-{id}")));
+            } else {
+                command.args(["--mount", "--propagation", "private", "sh", "-c", ON_TMPFS, "sh", PROGRAM]);
+                command.arg("--data-dir=/dev/shm/etcd");
+            }
             command.arg(format!("--name=m{id}"));
-            command.arg("--data-dir=/dev/shm/etcd");
             for (option, port) in [("client", CLIENT_PORT), ("peer", PEER_PORT)] {
                 command.arg(format!("--listen-{option}-urls={}", url(id, port)));
             }
@@ -50,7 +54,7 @@ impl Members {
             // What the caller's environment says of another etcd is not for this one.
             command.env_clear().envs(std::env::vars_os().filter(|(name, _)| name == "PATH"));
             fabric.host(id).netns().confine(&mut command);
-            let log = members._logs.path().join(format!("member-{id}.log"));
+            let log = members.dir.path().join(format!("member-{id}.log"));
             let process = ReplicaProcess::spawn(command, &log).map_err(EtcdError::system("start etcd"))?;
             members.processes.push(process);
         }

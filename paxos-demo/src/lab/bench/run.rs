@@ -6,10 +6,11 @@ use std::time::{Duration, Instant};
 
 use super::BenchError;
 use super::progress::Progress;
+use super::traffic::{self, Traffic};
 use super::under_load::{Watch, under_loads};
 use crate::cli::stop::Stop;
-use crate::cli::{BackendChoice, HookChoice};
-use crate::lab::cluster::{Cluster, Spec};
+use crate::cli::{BackendChoice, HookChoice, LinkArgs};
+use crate::lab::cluster::{Cluster, ClusterError, Spec};
 use crate::lab::measure::{MachineCpu, ProcessCpu, process_cpu};
 use crate::lab::report::{self, Run, Setting, round};
 use crate::lab::workload::Outcome;
@@ -63,6 +64,16 @@ pub struct Measured {
 
 /// Starts a group, loads it, checks it and removes it.
 pub fn measure(spec: &RunSpec, stop: &Stop, progress: &mut Progress) -> Result<Measured, BenchError> {
+    Ok(measure_on(spec, &LinkArgs::default(), stop, progress)?.0)
+}
+
+/// Like [`measure`], with these links between the replicas.
+pub fn measure_on(
+    spec: &RunSpec,
+    links: &LinkArgs,
+    stop: &Stop,
+    progress: &mut Progress,
+) -> Result<(Measured, Traffic), BenchError> {
     let mut cluster_spec =
         Spec::new(spec.setting.replicas).map_err(BenchError::system("locate this executable"))?;
     cluster_spec.backend = spec.backend;
@@ -79,12 +90,12 @@ pub fn measure(spec: &RunSpec, stop: &Stop, progress: &mut Progress) -> Result<M
     if let Some(program) = &spec.program {
         cluster_spec.program.clone_from(program);
     }
-    let mut cluster = Cluster::start(cluster_spec, stop)?;
+    let mut cluster = Cluster::start_on(cluster_spec, links, stop)?;
 
     let Setting { clients, keys, generators, .. } = spec.setting;
     let length = Duration::from_secs_f64(spec.seconds);
     let loads = spec.setting.load().parts(generators.map_or(1, usize::from));
-    let ((before, after), outcomes) =
+    let ((before, after), outcomes, written) =
         under_loads(std::slice::from_mut(&mut cluster), &loads, stop, progress, |watch| {
             // Each key is written first.
             watch.until_answered(
@@ -118,7 +129,18 @@ pub fn measure(spec: &RunSpec, stop: &Stop, progress: &mut Progress) -> Result<M
         follower_syscalls_per_request: round(cost.follower_syscalls, 4),
         ..Run::of(&outcome, &after.statuses[0].node, spec.offloads)
     };
-    Ok(Measured { run, checked: outcome.checked, problems, fabric: cluster.fabric_name() })
+    // The ratio covers the whole run, because writes are in flight at both ends of the window.
+    let traffic = Traffic::new(
+        outcome.rate() * spec.setting.payload_bytes as f64,
+        bytes_sent(&cluster)?,
+        written * (spec.setting.replicas as u64 - 1),
+    );
+    Ok((Measured { run, checked: outcome.checked, problems, fabric: cluster.fabric_name() }, traffic))
+}
+
+/// Bytes that the replicas have sent to each other; unknown on loopback.
+pub(crate) fn bytes_sent(cluster: &Cluster) -> Result<Option<u64>, ClusterError> {
+    Ok(cluster.fabric().map(traffic::between_replicas).transpose()?)
 }
 
 /// What was read at one moment.

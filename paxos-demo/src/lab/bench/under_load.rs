@@ -24,17 +24,17 @@ pub fn under_load<T>(
     progress: &mut Progress,
     watch: impl FnOnce(&mut Watch<'_>) -> Result<T, BenchError>,
 ) -> Result<(T, Vec<Outcome>), BenchError> {
-    under_loads(clusters, &[load], stop, progress, watch)
+    under_loads(clusters, &[load], stop, progress, watch).map(|(found, outcomes, _)| (found, outcomes))
 }
 
-/// The same with a generator for each of the `loads` at each group.
+/// The same with a generator for each of the `loads` at each group. Also returns the bytes of all written values.
 pub(crate) fn under_loads<T>(
     clusters: &mut [Cluster],
     loads: &[Load],
     stop: &Stop,
     progress: &mut Progress,
     watch: impl FnOnce(&mut Watch<'_>) -> Result<T, BenchError>,
-) -> Result<(T, Vec<Outcome>), BenchError> {
+) -> Result<(T, Vec<Outcome>, u64), BenchError> {
     let site = |(cluster, load): (&Cluster, &Load)| Ok((cluster.client_socket()?, cluster.group(), *load));
     let pairs = clusters.iter().flat_map(|cluster| loads.iter().map(move |load| (cluster, load)));
     let sites = pairs.map(site).collect::<Result<Vec<_>, ClusterError>>()?;
@@ -55,7 +55,7 @@ pub(crate) fn under_loads<T>(
             .into_iter()
             .map(|generator| generator.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
             .collect::<Result<Vec<_>, _>>();
-        Ok((found?, outcomes?))
+        Ok((found?, outcomes?, controls.iter().map(Control::written_bytes).sum()))
     })
 }
 
@@ -93,6 +93,11 @@ impl Watch<'_> {
     /// Requests answered so far, by all groups.
     pub fn answered(&self) -> u64 {
         self.controls.iter().map(Control::answered).sum()
+    }
+
+    /// Bytes of the values written so far, by all groups.
+    pub(crate) fn written_bytes(&self) -> u64 {
+        self.controls.iter().map(Control::written_bytes).sum()
     }
 
     /// Lets everything settle.

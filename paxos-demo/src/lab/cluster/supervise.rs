@@ -12,6 +12,7 @@ use super::process::ReplicaProcess;
 use super::ready::{ReadyFile, ReadyGuard, ReadyReplica};
 use super::{Cluster, ClusterError, Spec, describe, serves, settings};
 use crate::cli::stop::Stop;
+use crate::cli::testbed::Testbed;
 use crate::cli::{BackendChoice, ClusterArgs};
 
 /// A replica that dies again and again before it serves is started ever more rarely, down to this.
@@ -32,6 +33,10 @@ enum Down {
 
 /// Starts a group and keeps it up; returns once it was asked to stop, with everything removed.
 pub fn run(args: ClusterArgs, stop: &Stop) -> Result<(), ClusterError> {
+    run_on(args, &Testbed::default(), stop)
+}
+
+pub(crate) fn run_on(args: ClusterArgs, testbed: &Testbed, stop: &Stop) -> Result<(), ClusterError> {
     let mut spec =
         Spec::of(args.replicas, &args.group).map_err(ClusterError::system("locate this executable"))?;
     spec.batching = args.batch.0;
@@ -41,6 +46,7 @@ pub fn run(args: ClusterArgs, stop: &Stop) -> Result<(), ClusterError> {
     spec.data_dir = args.data_dir;
     spec.authenticated = args.authenticated;
     spec.user = args.user;
+    spec.program = testbed.program.clone().unwrap_or(spec.program);
 
     if let Some(dir) = &spec.data_dir
         && let Some(earlier) = settings::earlier(dir)?
@@ -52,13 +58,16 @@ pub fn run(args: ClusterArgs, stop: &Stop) -> Result<(), ClusterError> {
     }
 
     println!("Starting {} replicas ...", args.replicas);
-    let cluster = match Cluster::start(spec, stop) {
+    let cluster = match Cluster::start_on(spec, &testbed.links, stop) {
         Err(ClusterError::Interrupted) => return Ok(()),
         other => other?,
     };
     if cluster.settings.replaced {
         let path = cluster.config_path();
         println!("{} was rewritten to match this command line; its timeouts are unchanged.", path.display());
+    }
+    if testbed.links.is_emulated() {
+        println!("{}", testbed.links);
     }
     greet(&cluster)?;
     let restart_after = args.restart_after_ms.map(Duration::from_millis);

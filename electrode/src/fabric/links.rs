@@ -1,0 +1,177 @@
+//! Emulated links with latency, loss and a rate limit, for kernels with or without netem.
+//!
+//! The bridge ports of the affected hosts are isolated, so the bridge does not forward between them. A relay thread
+//! reads their frames from packet sockets and delivers each one when it is due. Traffic to and from all other hosts
+//! stays in the kernel.
+
+mod port;
+mod uplink;
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use self::port::{FRAME_BYTES_MAX, Port, VNET_HEADER_BYTES};
+use self::uplink::Uplink;
+use super::netlink::Netlink;
+use super::{Fabric, FabricError, port_name};
+
+/// The longest time that the relay takes to notice that it should stop.
+const STOP_CHECK: Duration = Duration::from_millis(20);
+/// Frames read from one port before the relay turns to the next.
+const BURST: usize = 256;
+
+/// The properties of emulated links. The default is a perfect link.
+#[derive(Copy, Clone, Debug, PartialEq)]
+#[non_exhaustive]
+pub struct LinkProfile {
+    /// Round-trip time between any two hosts, up to a minute.
+    pub rtt: Duration,
+    /// Probability that a packet is lost, from 0 to 1, in each direction.
+    pub loss: f64,
+    /// The rate at which each host can send to all others together, including Ethernet headers.
+    pub bits_per_second: Option<u64>,
+    /// Capacity of the tail-drop queue in front of the rate limit. The default is 1 MB.
+    pub queue_bytes: u64,
+}
+
+impl Default for LinkProfile {
+    fn default() -> Self {
+        Self { rtt: Duration::ZERO, loss: 0.0, bits_per_second: None, queue_bytes: 1_000_000 }
+    }
+}
+
+impl LinkProfile {
+    fn check(&self) -> Result<(), FabricError> {
+        let problem = if self.rtt > Duration::from_secs(60) {
+            "the round-trip time must be at most 60 s"
+        } else if !(0.0..=1.0).contains(&self.loss) {
+            "the loss probability must be 0 to 1"
+        } else if self.bits_per_second == Some(0) {
+            "the rate limit must be positive"
+        } else {
+            return Ok(());
+        };
+        Err(FabricError::Config(problem.into()))
+    }
+}
+
+/// The running emulation of [`Fabric::emulate_links`]. Dropping it disconnects its hosts from each other.
+#[derive(Debug)]
+#[must_use = "dropping it disconnects the hosts"]
+#[non_exhaustive]
+pub struct EmulatedLinks {
+    stop: Arc<AtomicBool>,
+    relay: Option<JoinHandle<()>>,
+}
+
+impl Drop for EmulatedLinks {
+    fn drop(&mut self) {
+        self.stop.store(true, Ordering::Relaxed);
+        if let Some(relay) = self.relay.take() {
+            let _ = relay.join();
+        }
+    }
+}
+
+/// The byte counters of a host's link. They include Ethernet, IP and transport headers, once per GSO batch.
+#[derive(Copy, Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct HostTraffic {
+    /// Bytes that the host sent, including those that an emulated link then dropped.
+    pub sent_bytes: u64,
+    /// Bytes that were delivered to the host.
+    pub received_bytes: u64,
+}
+
+impl Fabric {
+    /// Applies `profile` to the traffic among the first `hosts` hosts. The remaining hosts still reach every host
+    /// directly, which suits a load generator.
+    ///
+    /// With loss or a rate limit, the hosts segment their GSO batches from now on ([`Fabric::cut_apart`]), so that both
+    /// apply to single packets. Run one emulation per fabric at a time, and do not combine it with fault injection.
+    pub fn emulate_links(&self, hosts: usize, profile: LinkProfile) -> Result<EmulatedLinks, FabricError> {
+        profile.check()?;
+        self.check_host(hosts.saturating_sub(1))?;
+        if profile.loss > 0.0 || profile.bits_per_second.is_some() || !port::supports_udp_gso() {
+            (0..hosts).try_for_each(|i| self.cut_apart(i))?;
+        }
+        let ports = self.switch.run(|| {
+            let netlink = Netlink::open()?;
+            let mut ports = Vec::new();
+            for (i, host) in self.hosts[..hosts].iter().enumerate() {
+                let index = netlink.index_of(&port_name(i))?;
+                let port = Port::open(index, host.mac, self.hosts[hosts - 1].mac);
+                ports.push(port.map_err(|e| FabricError::kernel("open a packet socket", e))?);
+                netlink.isolate_port(index)?;
+            }
+            Ok::<_, FabricError>(ports)
+        })??;
+        let stop = Arc::new(AtomicBool::new(false));
+        let stopped = Arc::clone(&stop);
+        let relay = thread::Builder::new()
+            .name("fabric-links".into())
+            .spawn(move || relay(&ports, profile, &stopped))
+            .map_err(|e| FabricError::kernel("start a thread", e))?;
+        Ok(EmulatedLinks { stop, relay: Some(relay) })
+    }
+
+    /// Returns the byte counters of host `i`, with or without emulated links.
+    pub fn traffic(&self, i: usize) -> Result<HostTraffic, FabricError> {
+        self.check_host(i)?;
+        let counters = self.switch.run(|| Netlink::open()?.rx_tx_bytes(&port_name(i)))??;
+        let missing = || FabricError::kernel("read link counters", io::ErrorKind::Unsupported.into());
+        let (sent_bytes, received_bytes) = counters.ok_or_else(missing)?;
+        Ok(HostTraffic { sent_bytes, received_bytes })
+    }
+}
+
+fn relay(ports: &[Port], profile: LinkProfile, stop: &AtomicBool) {
+    let delay = profile.rtt / 2;
+    // Frames that are due within 1 % of the delay share a wake-up.
+    prioritize_thread(delay / 100);
+    let mut uplinks: Vec<_> = (0..ports.len()).map(|i| Uplink::new(profile, i as u64)).collect();
+    let mut buffer = vec![0; FRAME_BYTES_MAX];
+    while !stop.load(Ordering::Relaxed) {
+        let polled = Instant::now();
+        let mut backlog = false;
+        for (from, uplink) in uplinks.iter_mut().enumerate() {
+            let mut read = 0;
+            while read < BURST
+                && let Some((frame, sent)) = ports[from].receive(&mut buffer)
+            {
+                uplink.push(frame, frame.len() - VNET_HEADER_BYTES, sent);
+                read += 1;
+            }
+            backlog |= read == BURST;
+            let now = Instant::now();
+            while let Some(frame) = uplink.pop(now) {
+                for (to, port) in ports.iter().enumerate() {
+                    if to != from && port.accepts(&frame) {
+                        port.send(&frame);
+                    }
+                }
+            }
+        }
+        let due = uplinks.iter().filter_map(Uplink::next_due).min();
+        let wait =
+            due.map_or(STOP_CHECK, |due| due.saturating_duration_since(Instant::now()).min(STOP_CHECK));
+        if !backlog && due.is_some_and(|due| due <= polled + delay) {
+            // No new frame can be due earlier, and the kernel timestamps them, so they need not wake this thread.
+            thread::sleep(wait);
+        } else {
+            port::wait(ports, wait);
+        }
+    }
+}
+
+/// Keeps the calling thread punctual next to busy-polling processes, as far as it is permitted to.
+fn prioritize_thread(timer_slack: Duration) {
+    // SAFETY: neither call takes a pointer, and on Linux both affect only the calling thread.
+    unsafe {
+        libc::prctl(libc::PR_SET_TIMERSLACK, timer_slack.as_nanos().max(1) as libc::c_ulong, 0, 0, 0);
+        libc::setpriority(libc::PRIO_PROCESS, 0, -15);
+    }
+}

@@ -1,0 +1,142 @@
+//! Options that `bench`, `cluster` and `rejoin` gained after their exhaustive argument types were released.
+
+use std::fmt;
+use std::ops::RangeInclusive;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{ArgMatches, Args, FromArgMatches};
+use electrode::fabric::{EmulatedLinks, Fabric, FabricError, LinkProfile};
+use serde::Serialize;
+
+use crate::cli::commands::{self, CommandError};
+use crate::cli::stop::Stop;
+use crate::cli::{Command, EXIT_DONE};
+use crate::lab::{bench, cluster::supervise, rejoin};
+use crate::store::VALUE_BYTES_MAX;
+
+const LINKS: &str = "Emulated links between replicas (need root; clients bypass them)";
+
+/// The links between the replicas of a local group.
+#[derive(Copy, Clone, Debug, Default, Args, Serialize)]
+#[non_exhaustive]
+pub struct LinkArgs {
+    /// Round-trip time, in milliseconds.
+    #[arg(long, help_heading = LINKS, value_name = "MS", default_value_t, allow_negative_numbers = true,
+          value_parser = |text: &str| within(text, 0.0..=1000.0))]
+    rtt_ms: f64,
+    /// Packet loss in each direction.
+    #[arg(long, help_heading = LINKS, value_name = "PERCENT", default_value_t, allow_negative_numbers = true,
+          value_parser = |text: &str| within(text, 0.0..=50.0))]
+    loss_percent: f64,
+    /// Rate at which each replica can send to all others together, in Mbit/s [default: unlimited].
+    #[arg(long, help_heading = LINKS, value_name = "MBIT", allow_negative_numbers = true,
+          value_parser = |text: &str| within(text, 0.1..=100_000.0))]
+    link_mbit: Option<f64>,
+    /// Size of the tail-drop queue in front of that limit, in kB [default: 1000].
+    #[arg(long, help_heading = LINKS, value_name = "KB", requires = "link_mbit", allow_negative_numbers = true,
+          value_parser = |text: &str| within(text, 2.0..=100_000.0))]
+    queue_kb: Option<f64>,
+}
+
+impl LinkArgs {
+    /// Whether the links differ from those of a plain bridge.
+    pub fn is_emulated(&self) -> bool {
+        self.profile() != LinkProfile::default()
+    }
+
+    /// Starts the emulation among the first `replicas` hosts, if one is needed.
+    pub fn apply(&self, fabric: &Fabric, replicas: usize) -> Result<Option<EmulatedLinks>, FabricError> {
+        self.is_emulated().then(|| fabric.emulate_links(replicas, self.profile())).transpose()
+    }
+
+    fn profile(&self) -> LinkProfile {
+        let mut profile = LinkProfile::default();
+        profile.rtt = Duration::from_secs_f64(self.rtt_ms / 1e3);
+        profile.loss = self.loss_percent / 100.0;
+        profile.bits_per_second = self.link_mbit.map(|mbit| (mbit * 1e6) as u64);
+        profile.queue_bytes = self.queue_kb.map_or(profile.queue_bytes, |kb| (kb * 1e3) as u64);
+        profile
+    }
+}
+
+impl fmt::Display for LinkArgs {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Links between replicas: {} ms round trip, {} % loss", self.rtt_ms, self.loss_percent)?;
+        if let Some(mbit) = self.link_mbit {
+            write!(f, ", {mbit} Mbit/s per sender behind a {} kB queue", self.profile().queue_bytes / 1000)?;
+        }
+        f.write_str(". Clients bypass them.")
+    }
+}
+
+#[derive(Debug, Default, Args)]
+pub(crate) struct Testbed {
+    /// Run the replicas from this `paxos-demo` executable, such as an earlier release [default: this one].
+    #[arg(long, value_name = "FILE", value_parser = executable)]
+    pub program: Option<PathBuf>,
+    #[command(flatten)]
+    pub links: LinkArgs,
+}
+
+#[derive(Debug, Default, Args)]
+pub(crate) struct RejoinOptions {
+    /// Size of the clients' values, up to 1 MiB [default: 64].
+    #[arg(long, value_parser = clap::value_parser!(u32).range(..=VALUE_BYTES_MAX as i64))]
+    pub payload_bytes: Option<u32>,
+    /// Delete the follower's data directory, so that it also fetches the whole state with `process` or `disk`.
+    #[arg(long)]
+    pub wipe: bool,
+    /// Pause the clients during the transfer.
+    #[arg(long)]
+    pub idle: bool,
+    #[command(flatten)]
+    pub testbed: Testbed,
+}
+
+/// Adds the options to a subcommand that takes them.
+pub(in crate::cli) fn augment(command: clap::Command) -> clap::Command {
+    // Deriving `Args` replaces the description with the type's documentation.
+    let about = command.get_about().cloned().unwrap_or_default();
+    match command.get_name() {
+        "bench" => Testbed::augment_args(command).about(about),
+        "rejoin" => RejoinOptions::augment_args(command).about(about),
+        "cluster" => Testbed::augment_args(command).about(about).mut_arg("rolling_restart", |arg| {
+            arg.conflicts_with_all(["program", "rtt_ms", "loss_percent", "link_mbit", "queue_kb"])
+        }),
+        _ => command,
+    }
+}
+
+/// Runs any subcommand, with the options that [`augment`] added, and returns the exit code.
+pub(in crate::cli) fn run(command: Command, matches: &ArgMatches) -> u8 {
+    match command {
+        Command::Bench(args) => with(matches, |testbed, stop| Ok(bench::run_on(&args, testbed, stop)?)),
+        Command::Rejoin(args) => with(matches, |options, stop| Ok(rejoin::run_with(&args, options, stop)?)),
+        Command::Cluster(args) if !args.rolling_restart => {
+            with(matches, |testbed, stop| Ok(supervise::run_on(args, testbed, stop).map(|()| EXIT_DONE)?))
+        }
+        other => commands::run_and_say(other),
+    }
+}
+
+fn with<O: FromArgMatches>(
+    matches: &ArgMatches,
+    run: impl FnOnce(&O, &Stop) -> Result<u8, CommandError>,
+) -> u8 {
+    let (_, matches) = matches.subcommand().expect("a subcommand was parsed");
+    let options = O::from_arg_matches(matches).unwrap_or_else(|error| error.exit());
+    let stop = Stop::on_signals().map_err(commands::system("handle signals"));
+    commands::exit_code(stop.and_then(|stop| run(&options, &stop)), None)
+}
+
+fn within(text: &str, range: RangeInclusive<f64>) -> Result<f64, String> {
+    let number = text.parse().ok().filter(|number| range.contains(number));
+    number.ok_or_else(|| format!("use a number from {} to {}", range.start(), range.end()))
+}
+
+fn executable(text: &str) -> Result<PathBuf, String> {
+    let path = std::path::absolute(text).map_err(|error| error.to_string())?;
+    let runs = path.is_file() && rustix::fs::access(&path, rustix::fs::Access::EXEC_OK).is_ok();
+    if runs { Ok(path) } else { Err("not an executable file".into()) }
+}

@@ -1,0 +1,68 @@
+//! The speed of the disk under the replicas' temporary directories, as plain writers see it.
+
+use std::fmt;
+use std::io::{self, Write};
+use std::time::{Duration, Instant};
+
+use serde::Serialize;
+
+use super::BenchError;
+use crate::lab::report::{median, round};
+
+const BLOCK_BYTES: usize = 1 << 20;
+/// Limits a writer's file to 256 MiB, in case the directory is in memory.
+const APPENDS_MAX: usize = 256;
+
+/// What writers achieve that call `fdatasync` after each append.
+#[derive(Copy, Clone, Debug, Serialize)]
+#[non_exhaustive]
+pub struct RawDisk {
+    writers: usize,
+    /// Per writer, with all of them appending 1 MiB blocks.
+    mb_per_second: f64,
+    /// The median for a single writer that appends 64 bytes.
+    sync_us: f64,
+}
+
+impl RawDisk {
+    /// Measures throughput and latency, each for `seconds` but at most one second.
+    pub fn measure(writers: usize, seconds: f64) -> Result<Self, BenchError> {
+        let failed = BenchError::system("measure the disk of the temporary directory");
+        let length = Duration::from_secs_f64(seconds.clamp(0.0, 1.0));
+        let mut block = vec![0; BLOCK_BYTES];
+        fastrand::fill(&mut block);
+        let sync = median(&append(&block[..64], length).map_err(&failed)?).unwrap_or_default();
+        let times = std::thread::scope(|scope| {
+            let threads: Vec<_> = (0..writers).map(|_| scope.spawn(|| append(&block, length))).collect();
+            let times = threads.into_iter().map(|thread| thread.join().expect("a writer does not panic"));
+            times.collect::<io::Result<Vec<_>>>()
+        });
+        let times = times.map_err(failed)?.concat();
+        let rate = (times.len() * BLOCK_BYTES) as f64 / times.iter().sum::<f64>();
+        Ok(Self { writers, mb_per_second: round(rate / 1e6, 1), sync_us: round(sync * 1e6, 0) })
+    }
+}
+
+/// Returns the seconds that each synced append took.
+fn append(block: &[u8], length: Duration) -> io::Result<Vec<f64>> {
+    let mut file = tempfile::NamedTempFile::with_prefix("paxos-demo-")?;
+    let (start, mut times) = (Instant::now(), Vec::new());
+    while times.is_empty() || (times.len() < APPENDS_MAX && start.elapsed() < length) {
+        let begin = Instant::now();
+        file.write_all(block)?;
+        file.as_file().sync_data()?;
+        times.push(begin.elapsed().as_secs_f64());
+    }
+    Ok(times)
+}
+
+impl fmt::Display for RawDisk {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { writers, mb_per_second, sync_us } = self;
+        write!(
+            f,
+            "Raw disk with fdatasync: {mb_per_second} MB/s for each of {writers} writers of 1 MiB blocks; \
+             {sync_us} us for one 64-byte append."
+        )
+    }
+}

@@ -1,0 +1,59 @@
+//! The lab commands on emulated links.
+
+use serde_json::Value;
+
+use crate::common::{privileged, run, stderr, stdout};
+
+fn report(line: &str) -> (Value, String) {
+    let temp = tempfile::tempdir().unwrap();
+    let json = temp.path().join("report.json");
+    let output = run(&line.split(' ').chain(["--json", json.to_str().unwrap()]).collect::<Vec<_>>());
+    assert_eq!(output.status.code(), Some(0), "{}", stderr(&output));
+    (serde_json::from_slice(&std::fs::read(json).unwrap()).unwrap(), stdout(&output))
+}
+
+#[test]
+fn bench_replicates_large_values_over_a_slow_link() {
+    if !privileged("bench_replicates_large_values_over_a_slow_link") {
+        return;
+    }
+    let backend = if cfg!(feature = "ebpf") { "ebpf" } else { "udp" };
+    let (json, text) = report(&format!(
+        "bench --replicas 3 --backends {backend} --clients 2 --batch auto --reads 0 --payload-bytes 40000 \
+         --rtt-ms 20 --seconds 1 --repeat 1"
+    ));
+    assert!(json["runs"][0]["latency_us"]["p50"].as_f64().unwrap() >= 20_000.0, "{json}");
+    // At least one of the two followers received each value.
+    assert!(json["traffic"][0]["sent_per_needed"].as_f64().unwrap() > 0.5, "{json}");
+    assert!(text.contains("MB/s") && text.contains("20 ms round trip"), "{text}");
+}
+
+#[test]
+fn a_wiped_follower_fetches_the_state_through_the_rate_limit() {
+    if !privileged("a_wiped_follower_fetches_the_state_through_the_rate_limit") {
+        return;
+    }
+    let (json, text) = report(
+        "rejoin --durability disk --wipe --idle --state-mb 1 --clients 1 --link-mbit 40 --seconds 0.1 --repeat 1",
+    );
+    assert!(json["traffic"][0]["mb_per_second"].as_f64().unwrap() <= 5.0, "{json}");
+    assert!(json["traffic"][0]["sent_per_needed"].as_f64().unwrap() >= 1.0, "{json}");
+    assert!(text.contains("Raw disk"), "{text}");
+}
+
+#[test]
+fn bad_options_are_usage_errors() {
+    for (line, expected) in [
+        ("bench --rtt-ms -1", "from 0 to 1000"),
+        ("bench --loss-percent nan", "from 0 to 50"),
+        ("cluster --link-mbit 0", "from 0.1 to"),
+        ("cluster --queue-kb 100", "--link-mbit"),
+        ("cluster --rolling-restart --data-dir d --rtt-ms 1", "cannot be used with"),
+        ("rejoin --payload-bytes 1048577", "1048576"),
+        ("rejoin --program /", "not an executable file"),
+    ] {
+        let output = run(&line.split(' ').collect::<Vec<_>>());
+        assert_eq!(output.status.code(), Some(2), "{line}");
+        assert!(stderr(&output).contains(expected), "{line}: {}", stderr(&output));
+    }
+}
