@@ -131,7 +131,8 @@ impl Fabric {
 fn relay(ports: &[Port], profile: LinkProfile, stop: &AtomicBool) {
     let delay = profile.rtt / 2;
     // Frames that are due within 1 % of the delay share a wake-up.
-    prioritize_thread(delay / 100);
+    let slack = delay / 100;
+    prioritize_thread();
     let mut uplinks: Vec<_> = (0..ports.len()).map(|i| Uplink::new(profile, i as u64)).collect();
     let mut buffer = vec![0; FRAME_BYTES_MAX];
     while !stop.load(Ordering::Relaxed) {
@@ -156,8 +157,9 @@ fn relay(ports: &[Port], profile: LinkProfile, stop: &AtomicBool) {
             }
         }
         let due = uplinks.iter().filter_map(Uplink::next_due).min();
-        let wait =
-            due.map_or(STOP_CHECK, |due| due.saturating_duration_since(Instant::now()).min(STOP_CHECK));
+        let wait = due.map_or(STOP_CHECK, |due| {
+            (due + slack).saturating_duration_since(Instant::now()).min(STOP_CHECK)
+        });
         if !backlog && due.is_some_and(|due| due <= polled + delay) {
             // No new frame can be due earlier, and the kernel timestamps them, so they need not wake this thread.
             thread::sleep(wait);
@@ -168,10 +170,14 @@ fn relay(ports: &[Port], profile: LinkProfile, stop: &AtomicBool) {
 }
 
 /// Keeps the calling thread punctual next to busy-polling processes, as far as it is permitted to.
-fn prioritize_thread(timer_slack: Duration) {
-    // SAFETY: neither call takes a pointer, and on Linux both affect only the calling thread.
+fn prioritize_thread() {
+    // SAFETY: all zeros are a valid `sched_param`, which outlives its call. The calls affect only this thread.
     unsafe {
-        libc::prctl(libc::PR_SET_TIMERSLACK, timer_slack.as_nanos().max(1) as libc::c_ulong, 0, 0, 0);
+        let mut parameters: libc::sched_param = std::mem::zeroed();
+        parameters.sched_priority = 1;
+        libc::sched_setscheduler(0, libc::SCHED_FIFO, &raw const parameters);
+        // These take effect where real-time scheduling is refused, as in many containers.
+        libc::prctl(libc::PR_SET_TIMERSLACK, 1 as libc::c_ulong, 0, 0, 0);
         libc::setpriority(libc::PRIO_PROCESS, 0, -15);
     }
 }
