@@ -1,8 +1,9 @@
-//! The state of each link: its faults, and the frames recorded for replay.
+//! The state of each link: its faults, its queue, and the frames recorded for replay.
 
 use std::collections::VecDeque;
 
 use super::frame::Frame;
+use super::weather::LinkModel;
 
 /// What is wrong with the links now.
 pub(super) struct Links {
@@ -10,11 +11,19 @@ pub(super) struct Links {
     pub blocked: Vec<bool>,
     /// Nothing arrives before this; then all of it.
     pub clogged_until: Vec<u64>,
+    /// When each link has sent all frames in its queue.
+    busy_until: Vec<u64>,
 }
 
 impl Links {
     pub(super) fn new(members: usize) -> Self {
-        Self { members, blocked: vec![false; members * members], clogged_until: vec![0; members * members] }
+        let links = members * members;
+        Self {
+            members,
+            blocked: vec![false; links],
+            clogged_until: vec![0; links],
+            busy_until: vec![0; links],
+        }
     }
 
     pub(super) fn index(&self, from: usize, to: usize) -> usize {
@@ -32,7 +41,20 @@ impl Links {
     }
 
     pub(super) fn mend_all(&mut self) {
-        *self = Self::new(self.members);
+        self.blocked.fill(false);
+        self.clogged_until.fill(0);
+    }
+
+    /// Queues a frame and returns its total delay, or `None` if the queue is full. An idle link accepts any frame.
+    pub(super) fn enqueue(&mut self, index: usize, model: LinkModel, bytes: usize, now: u64) -> Option<u64> {
+        let time_for = |bytes: u64| bytes.saturating_mul(1_000_000_000) / model.bytes_per_second;
+        let waiting = self.busy_until[index].saturating_sub(now);
+        let delay = waiting + time_for(bytes as u64);
+        if waiting > 0 && delay > time_for(model.queue_bytes) {
+            return None;
+        }
+        self.busy_until[index] = now + delay;
+        Some(delay + model.latency_ns)
     }
 }
 

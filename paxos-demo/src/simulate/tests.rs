@@ -6,8 +6,9 @@ use electrode_testkit::by_tier;
 use fastrand::Rng;
 
 use super::command::run_seeds;
+use super::links::Links;
 use super::run::{Setting, run_in, run_seed};
-use super::weather::{MS, Weather};
+use super::weather::{LinkModel, MS, Weather};
 use electrode_replica::core::plant::Plant;
 use electrode_replica::node::config::Durability;
 
@@ -92,6 +93,30 @@ fn groups_with_torn_logs_resume_unattended() {
         resumed += outcome.lines.iter().filter(|line| line.contains("ResumesVoting")).count();
     }
     assert!(resumed > 0, "no replica had to resume");
+}
+
+#[test]
+fn a_link_paces_a_burst_and_drops_its_tail() {
+    let model = LinkModel { latency_ns: 15 * MS, bytes_per_second: 1_000_000, queue_bytes: 2000 };
+    let mut links = Links::new(2);
+    let delays = [(1, 0), (1, 0), (1, 0), (2, 0), (1, MS), (1, 50 * MS)]
+        .map(|(link, now)| links.enqueue(link, model, 1000, now).map(|delay| delay / MS));
+    assert_eq!(delays, [Some(16), Some(17), None, Some(16), Some(17), Some(16)]);
+}
+
+#[test]
+fn groups_make_progress_on_slow_links_with_short_queues() {
+    let mut dropped = 0;
+    for seed in 0..by_tier(8, 200) {
+        let mut rng = Rng::with_seed(seed);
+        let link = Some(LinkModel { latency_ns: MS, bytes_per_second: 1_000_000, queue_bytes: 1500 });
+        let weather = Weather { link, ..Weather::draw(&mut rng, None, None) };
+        let setting = Setting { trace: true, storm_ms: Some(1000), ..Setting::default() };
+        let outcome = run_in(weather, rng, seed, &setting);
+        assert_eq!(outcome.violation.map(|violation| violation.to_string()), None, "seed {seed}");
+        dropped += outcome.lines.iter().filter(|line| line.ends_with("queue is full")).count();
+    }
+    assert!(dropped > 0, "no queue overflowed");
 }
 
 #[test]

@@ -101,6 +101,16 @@ pub(super) struct Times {
     pub view_change_timeout_ns: u64,
 }
 
+/// The latency and capacity of each directed link between two replicas.
+#[derive(Copy, Clone, Debug)]
+pub(super) struct LinkModel {
+    /// One-way delay, in addition to the usual jitter.
+    pub latency_ns: u64,
+    pub bytes_per_second: u64,
+    /// Capacity of the tail-drop queue, including the frame that is being sent.
+    pub queue_bytes: u64,
+}
+
 /// What a seed draws, and the times that all seeds share.
 #[derive(Clone, Debug)]
 pub(super) struct Weather {
@@ -126,6 +136,8 @@ pub(super) struct Weather {
     /// How long there are faults.
     pub storm_ns: u64,
     // The wire.
+    /// Tests set this; no seed draws it. It outlasts the faults.
+    pub link: Option<LinkModel>,
     pub loss: Odds,
     pub duplicate: Odds,
     pub overtake: Odds,
@@ -222,6 +234,7 @@ impl Weather {
             value_bytes_max: if large { 600 } else { [8, 40][rng.usize(0..2)] },
             patience_ms: [150, 60_000][rng.usize(0..2)],
             storm_ns: rng.u64(1000..6000) * MS,
+            link: None,
             loss: pick(rng, &[0, 200, 40, 12, 6]),
             duplicate: pick(rng, &[0, 100, 20, 5]),
             overtake: pick(rng, &[0, 50, 10, 3]),

@@ -69,8 +69,12 @@ impl World {
         if self.links.blocked[index] || self.loses_clock_report(&frame) {
             return;
         }
+        let enqueue = |model| self.links.enqueue(index, model, frame.len(), self.now);
+        let Some(delay) = self.weather.link.map_or(Some(0), enqueue) else {
+            return trace!(self, "r{from} to r{to}: the link's queue is full");
+        };
         let clogged = self.links.clogged_until[index];
-        for at in self.arrivals() {
+        for at in self.arrivals().map(|at| at + delay) {
             let at = if at < clogged { clogged + self.rng.u64(0..50 * US) } else { at };
             self.plan(at, Happening::Arrive { node: to, frame: frame.clone() });
         }
