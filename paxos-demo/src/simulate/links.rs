@@ -1,8 +1,9 @@
-//! The state of each link: its faults, and the frames recorded for replay.
+//! The state of each link: its faults, its queue, and the frames recorded for replay.
 
 use std::collections::VecDeque;
 
 use super::frame::Frame;
+use super::weather::LinkModel;
 
 /// One direction between two members.
 #[derive(Clone, Default)]
@@ -11,6 +12,22 @@ pub(super) struct LinkState {
     /// Nothing arrives before this; then all of it.
     pub clogged_until: u64,
     pub tape: Tape,
+    /// When it has sent all frames in its queue.
+    busy_until: u64,
+}
+
+impl LinkState {
+    /// Queues a frame and returns its total delay, or `None` if the queue is full. An idle link accepts any frame.
+    pub(super) fn enqueue(&mut self, model: LinkModel, bytes: usize, now: u64) -> Option<u64> {
+        let time_for = |bytes: u64| bytes.saturating_mul(1_000_000_000) / model.bytes_per_second;
+        let waiting = self.busy_until.saturating_sub(now);
+        let delay = waiting + time_for(bytes as u64);
+        if waiting > 0 && delay > time_for(model.queue_bytes) {
+            return None;
+        }
+        self.busy_until = now + delay;
+        Some(delay + model.latency_ns)
+    }
 }
 
 /// A frame, and the lives of its sender and receiver when it was sent.

@@ -70,8 +70,12 @@ impl World {
         if self.links[from][to].blocked || self.loses_clock_report(&frame) {
             return;
         }
+        let enqueue = |model| self.links[from][to].enqueue(model, frame.len(), self.now);
+        let Some(delay) = self.weather.link.map_or(Some(0), enqueue) else {
+            return trace!(self, "r{from} to r{to}: the link's queue is full");
+        };
         let clogged = self.links[from][to].clogged_until;
-        for at in self.arrivals() {
+        for at in self.arrivals().map(|at| at + delay) {
             let at = if at < clogged { clogged + self.rng.u64(0..50 * US) } else { at };
             self.plan(at, Happening::Arrive { node: to, frame: frame.clone() });
         }
