@@ -97,7 +97,7 @@
 //!   crash. With [`Acks::ByCaller`](config::Acks::ByCaller), you can sync it to disk first.
 //! - Without keys ([`auth`]), only source addresses are checked, so the network must prevent spoofing. Keys
 //!   authenticate members, and [`config::EndpointConfig::client_keys`] clients. Nothing is encrypted.
-//! - The library does not retransmit or elect leaders.
+//! - The library does not retransmit or elect leaders. [`flow`] tells you what to retransmit, and when.
 
 // In the order of the front page, which docs.rs keeps.
 pub mod config;
@@ -112,6 +112,7 @@ pub mod probe;
 pub mod auth;
 #[cfg(feature = "fabric")]
 pub mod fabric;
+pub mod flow;
 pub mod quorum;
 
 // Internals that this workspace shares. Earlier releases documented them, so their paths stay.

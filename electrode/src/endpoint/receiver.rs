@@ -376,6 +376,12 @@ impl Endpoint {
         Ok(())
     }
 
+    /// Takes the next range of missing ops behind the first one, which [`Event::Gap`] reports. Each is returned once. Reporting
+    /// them to the leader after a poll lets it repair all losses in one round trip.
+    pub fn take_later_gap(&mut self) -> Option<std::ops::RangeInclusive<OpNumber>> {
+        self.receiver.follower.take_later_gap()
+    }
+
     /// Returns the last op delivered in [`Event::Logged`], or the op with which the gate was opened since.
     #[doc(alias = "last_op")]
     pub fn held(&self) -> OpNumber {

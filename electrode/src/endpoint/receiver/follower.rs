@@ -4,6 +4,7 @@
 //! log, a payload beyond the slot. Batches that came too early wait here until those before them are there.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use crate::abi::{FLAG_ACK_LATER, Header};
 use crate::config::Acks;
@@ -25,6 +26,8 @@ pub(crate) struct Follower {
     pub commit: OpNumber,
     /// Last missing op of the gap that was reported last.
     reported: Option<OpNumber>,
+    /// The early batches up to this op have been checked for gaps between them.
+    scanned: OpNumber,
     /// Batches dropped because too many waited, or cut across what is held.
     pub dropped: u64,
     /// F8: the last op that the caller has acknowledged in this opening, where that is the caller's business
@@ -154,6 +157,18 @@ impl Follower {
         self.reported = Some(missing);
         Some((self.held, missing))
     }
+
+    /// The next unreported gap between two early batches.
+    pub fn take_later_gap(&mut self) -> Option<RangeInclusive<OpNumber>> {
+        self.scanned = self.scanned.max(self.early.values().next()?.0.last());
+        for (header, _) in self.early.range(self.scanned.0 + 1..).map(|(_, batch)| batch) {
+            let first = std::mem::replace(&mut self.scanned, header.last()).next();
+            if first < header.first() {
+                return Some(first..=OpNumber(header.first().0 - 1));
+            }
+        }
+        None
+    }
 }
 
 /// The batch that an ack by the caller answers.
@@ -249,6 +264,18 @@ mod tests {
         let (two, _) = f.next_early().unwrap();
         f.take(&two);
         assert_eq!(f.take_gap(), Some((OpNumber(2), OpNumber(4))));
+    }
+
+    #[test]
+    fn later_gaps_are_reported_once_without_waiting_for_the_first() {
+        let mut f = Follower::default();
+        for (first, last, gap) in
+            [(2, 3, None), (4, 4, None), (7, 8, Some((5, 6))), (5, 5, None), (10, 10, Some((9, 9)))]
+        {
+            f.arrive(&prepare(first, last, 0), b"");
+            assert_eq!(f.take_later_gap().map(|gap| (gap.start().0, gap.end().0)), gap);
+            assert_eq!(f.take_later_gap(), None);
+        }
     }
 
     #[test]

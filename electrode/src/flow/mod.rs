@@ -1,0 +1,85 @@
+//! Loss recovery and congestion control for protocols over an [`Endpoint`](crate::Endpoint), without I/O or a clock.
+//!
+//! | type | use |
+//! |---|---|
+//! | [`Sender`] | pushes numbered packets to one peer, which acknowledges them cumulatively and reports gaps |
+//! | [`Requester`] | pulls a range, such as the bytes of a snapshot, with many requests in flight |
+//! | [`Rtt`] | estimates a round-trip time, for timers of your own |
+//!
+//! Times are monotonic nanoseconds. RTT estimation, loss thresholds, probe timeouts and the NewReno congestion window follow
+//! [RFC 9002](https://www.rfc-editor.org/rfc/rfc9002), with these differences:
+//!
+//! - A retransmission keeps its number, so it gives no RTT sample (Karn's algorithm, RFC 6298).
+//! - The caller chooses the smallest window, which is also the initial one. A loss with no more than that in flight is not
+//!   taken for congestion.
+//! - Three timeouts in a row mean that the peer was away. The window then starts afresh, as on a new path (section 9.4 of RFC 9000).
+//! - Packets are not paced.
+//!
+//! # Examples
+//!
+//! ```
+//! use electrode::flow::{Limits, Sender};
+//!
+//! const MS: u64 = 1_000_000;
+//! let mut sender = Sender::new(Limits::new(1000, 4000..=1 << 20, 20 * MS..=1000 * MS));
+//! let mut last = 0;
+//! while sender.has_room() {
+//!     last += 1;
+//!     sender.on_sent(0, last, 1000);
+//! }
+//! assert_eq!(last, 4);
+//!
+//! // The peer has packets 1, 3 and 4.
+//! sender.on_ack(5 * MS, 1);
+//! sender.on_gap(5 * MS, 2..=2);
+//! assert_eq!(sender.next_retransmission(5 * MS), Some(2));
+//! sender.on_ack(10 * MS, 4);
+//! assert_eq!(sender.bytes_in_flight(), 0);
+//! ```
+
+mod requester;
+mod rtt;
+mod sender;
+#[cfg(test)]
+mod tests;
+mod window;
+
+use std::ops::RangeInclusive;
+
+pub use requester::Requester;
+pub use rtt::Rtt;
+pub use sender::Sender;
+
+/// After this many timeouts without progress, the window starts afresh.
+const PERSISTENT_TIMEOUTS: u32 = 3;
+
+/// The bounds within which a window and a timeout adapt.
+#[derive(Copy, Clone, Debug)]
+#[non_exhaustive]
+pub struct Limits {
+    datagram_bytes: u64,
+    window_min: u64,
+    window_max: u64,
+    timeout_min: u64,
+    timeout_max: u64,
+}
+
+impl Limits {
+    /// The window and the timeout start at their lower bounds. After a loss, the window grows by `datagram_bytes` per round trip.
+    /// Each lower bound is raised to 1 and each upper bound to its lower bound, if necessary.
+    pub fn new(
+        datagram_bytes: u64,
+        window_bytes: RangeInclusive<u64>,
+        timeout_ns: RangeInclusive<u64>,
+    ) -> Self {
+        let (window_min, timeout_min) = (*window_bytes.start().max(&1), *timeout_ns.start().max(&1));
+        let (window_max, timeout_max) =
+            (window_min.max(*window_bytes.end()), timeout_min.max(*timeout_ns.end()));
+        Self { datagram_bytes, window_min, window_max, timeout_min, timeout_max }
+    }
+
+    fn timeout_ns(&self, rtt: &Rtt, doublings: u32) -> u64 {
+        let base = rtt.timeout_ns().unwrap_or(0).max(self.timeout_min);
+        base.saturating_mul(1 << doublings.min(32)).min(self.timeout_max)
+    }
+}

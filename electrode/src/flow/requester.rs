@@ -1,0 +1,193 @@
+//! The receiving side of a transfer that it drives by requests.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use super::window::Window;
+use super::{Limits, PERSISTENT_TIMEOUTS, Rtt};
+
+/// A request is lost once this many later ones have overtaken it (RFC 9002, section 6.1.1).
+const REORDERING_MAX: u64 = 3;
+
+#[derive(Clone, Debug)]
+struct Request {
+    /// The first position that has not arrived.
+    start: u64,
+    bytes: u64,
+    /// Counts transmissions across all requests.
+    number: u64,
+    sent_at: u64,
+    /// A response may not belong to the transmission at `sent_at`.
+    is_ambiguous: bool,
+}
+
+/// Decides which ranges of a transfer to request, and when. Positions can be bytes, ops or any other unit.
+///
+/// Call [`Self::next_request`] until it returns `None`: at the start, after [`Self::on_received`] and at [`Self::deadline`].
+/// Besides reacting to loss, the window stops growing while queues double the round-trip time, so that a transfer delays other traffic
+/// little.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Requester {
+    limits: Limits,
+    rtt: Rtt,
+    window: Window,
+    /// The first position that was never requested.
+    next: u64,
+    /// Incomplete requests by their end. Each is either in flight, listed by its number, or lost.
+    open: BTreeMap<u64, Request>,
+    in_flight: BTreeMap<u64, u64>,
+    lost: BTreeSet<u64>,
+    bytes: u64,
+    transmissions: u64,
+    timer_start: u64,
+    timeouts: u32,
+    /// The number of the last probe, until a request that was sent only once gets a response.
+    probe: Option<u64>,
+}
+
+impl Requester {
+    /// Creates a transfer that begins at `start`.
+    pub fn new(limits: Limits, start: u64) -> Self {
+        Self {
+            limits,
+            rtt: Rtt::default(),
+            window: Window::new(limits, 0),
+            next: start,
+            open: BTreeMap::new(),
+            in_flight: BTreeMap::new(),
+            lost: BTreeSet::new(),
+            bytes: 0,
+            transmissions: 0,
+            timer_start: 0,
+            timeouts: 0,
+            probe: None,
+        }
+    }
+
+    /// Everything before this position has arrived.
+    pub fn received(&self) -> u64 {
+        self.open.values().next().map_or(self.next, |request| request.start)
+    }
+
+    /// When the oldest request is repeated, if any is in flight.
+    pub fn deadline(&self) -> Option<u64> {
+        let timeout = self.limits.timeout_ns(&self.rtt, self.timeouts);
+        (!self.in_flight.is_empty()).then(|| self.timer_start.saturating_add(timeout))
+    }
+
+    /// Takes the next range to request. A new one has up to `length` positions before `end`, and its response has about `bytes`.
+    pub fn next_request(&mut self, now: u64, end: u64, length: u64, bytes: u32) -> Option<Range<u64>> {
+        if self.deadline().is_some_and(|deadline| now >= deadline) {
+            return self.on_timeout(now);
+        }
+        if self.bytes >= self.window.bytes() {
+            return None;
+        }
+        if let Some(end) = self.lost.pop_first() {
+            return self.transmit(now, end);
+        }
+        let (start, end) = (self.next, end.min(self.next.saturating_add(length)));
+        if start >= end {
+            return None;
+        }
+        self.next = end;
+        self.open.insert(
+            end,
+            Request { start, bytes: bytes.into(), number: 0, sent_at: now, is_ambiguous: false },
+        );
+        self.transmit(now, end)
+    }
+
+    fn transmit(&mut self, now: u64, end: u64) -> Option<Range<u64>> {
+        let request = self.open.get_mut(&end)?;
+        if self.in_flight.is_empty() {
+            self.timer_start = now;
+        }
+        self.transmissions += 1;
+        (request.is_ambiguous, request.number, request.sent_at) =
+            (request.number > 0, self.transmissions, now);
+        self.in_flight.insert(request.number, end);
+        self.bytes += request.bytes;
+        self.window.on_sent(self.bytes);
+        Some(request.start..end)
+    }
+
+    /// Repeats only the oldest request, because the peer may only be slow.
+    fn on_timeout(&mut self, now: u64) -> Option<Range<u64>> {
+        if let Some(probe) = self.probe.filter(|probe| !self.in_flight.contains_key(probe)) {
+            // The peer has answered the last probe, and nothing that was sent before it.
+            self.mark_lost(now, |request| request.number < probe);
+        }
+        (self.timer_start, self.timeouts) = (now, self.timeouts.saturating_add(1));
+        if self.timeouts == PERSISTENT_TIMEOUTS && self.rtt.smoothed_ns().is_some() {
+            self.window = Window::new(self.limits, now);
+        }
+        let end = *self.open.keys().next()?;
+        self.withdraw(end);
+        self.probe = Some(self.transmissions + 1);
+        self.transmit(now, end)
+    }
+
+    /// Makes an open request neither in flight nor lost.
+    fn withdraw(&mut self, end: u64) {
+        let request = &self.open[&end];
+        self.bytes -= self.in_flight.remove(&request.number).map_or(0, |_| request.bytes);
+        self.lost.remove(&end);
+    }
+
+    fn mark_lost(&mut self, now: u64, is_lost: impl Fn(&Request) -> bool) {
+        while let Some(&end) = self.in_flight.values().next().filter(|end| is_lost(&self.open[end])) {
+            self.window.on_loss(now, self.open[&end].sent_at, self.bytes);
+            self.withdraw(end);
+            self.lost.insert(end);
+        }
+    }
+
+    /// The peer has reported that it is still preparing its response. This restarts the timer without backoff, and the oldest
+    /// request gives no RTT sample.
+    pub fn on_keepalive(&mut self, now: u64) {
+        self.open.values_mut().take(1).for_each(|oldest| oldest.is_ambiguous = true);
+        (self.timer_start, self.timeouts) = (now, 0);
+    }
+
+    /// A response holds these positions. Returns whether it continues any request, in which case the caller must keep it.
+    pub fn on_received(&mut self, now: u64, range: Range<u64>) -> bool {
+        let (mut position, mut is_useful) = (range.start, false);
+        while position < range.end
+            && let Some((&end, request)) = self.open.range_mut(position + 1..).next()
+        {
+            position = end;
+            if !range.contains(&request.start) {
+                continue;
+            }
+            (request.start, is_useful) = (range.end, true);
+            self.probe = self.probe.filter(|_| request.is_ambiguous);
+            if range.end >= end {
+                self.complete(now, end);
+            }
+        }
+        if is_useful {
+            self.next = self.next.max(range.end);
+            (self.timer_start, self.timeouts) = (now, 0);
+        }
+        is_useful
+    }
+
+    fn complete(&mut self, now: u64, end: u64) {
+        self.withdraw(end);
+        let Some(done) = self.open.remove(&end) else { return };
+        if !done.is_ambiguous {
+            self.rtt.record(now.saturating_sub(done.sent_at));
+            let delay = self.rtt.loss_delay_ns();
+            self.mark_lost(now, |request| {
+                request.number + REORDERING_MAX <= done.number
+                    || (request.number < done.number && now.saturating_sub(request.sent_at) >= delay)
+            });
+        }
+        // Two requests must fit, because the oldest one may be repeated every time, and then gives no sample.
+        if !self.rtt.is_inflated() || self.window.bytes() <= done.bytes {
+            self.window.on_ack(done.sent_at, done.bytes);
+        }
+    }
+}

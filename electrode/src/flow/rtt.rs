@@ -1,0 +1,54 @@
+//! Round-trip time estimation (RFC 9002, section 5).
+
+/// The timer granularity.
+const GRANULARITY_NS: u64 = 1_000_000;
+/// Longer samples are cut to this, which keeps the arithmetic from overflowing.
+const SAMPLE_MAX_NS: u64 = u64::MAX / 16;
+
+/// A round-trip time estimator.
+#[derive(Copy, Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Rtt {
+    /// 0 before the first sample.
+    smoothed: u64,
+    variation: u64,
+    latest: u64,
+    min: u64,
+}
+
+impl Rtt {
+    /// Adds a sample.
+    #[inline]
+    pub fn record(&mut self, ns: u64) {
+        let latest = ns.clamp(1, SAMPLE_MAX_NS);
+        *self = match self.smoothed {
+            0 => Self { smoothed: latest, variation: latest / 2, latest, min: latest },
+            smoothed => Self {
+                smoothed: (7 * smoothed + latest) / 8,
+                variation: (3 * self.variation + smoothed.abs_diff(latest)) / 4,
+                latest,
+                min: self.min.min(latest),
+            },
+        };
+    }
+
+    /// The smoothed round-trip time, or `None` before the first sample.
+    pub fn smoothed_ns(&self) -> Option<u64> {
+        (self.smoothed > 0).then_some(self.smoothed)
+    }
+
+    /// How long to wait for a response (the probe timeout), or `None` before the first sample.
+    pub fn timeout_ns(&self) -> Option<u64> {
+        Some(self.smoothed_ns()? + (4 * self.variation).max(GRANULARITY_NS))
+    }
+
+    /// A packet that is still missing at this age is lost (section 6.1.2).
+    pub(super) fn loss_delay_ns(&self) -> u64 {
+        (self.smoothed.max(self.latest) * 9 / 8).max(GRANULARITY_NS)
+    }
+
+    /// Whether packets spend longer in queues than on the path.
+    pub(super) fn is_inflated(&self) -> bool {
+        self.latest > 2 * self.min + GRANULARITY_NS
+    }
+}
