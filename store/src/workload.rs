@@ -249,7 +249,7 @@ impl<'a> Run<'a> {
         if self.arrivals.is_none() {
             (0..self.clients.len()).for_each(|index| self.next(index, start));
         }
-        let scan_interval = self.group.retry() / 4;
+        let scan_interval = self.group.retry() / 16;
         let mut scan_at = start + scan_interval;
         loop {
             self.send(link)?;

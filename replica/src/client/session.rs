@@ -34,6 +34,7 @@ use super::Ticket;
 use crate::machine::Verb;
 use crate::wire::message::{ClientRequest, LOCAL, Packet, READ, part_bytes_max};
 use electrode::abi::HEADER_BYTES;
+use electrode::flow::Rtt;
 use electrode::types::View;
 
 pub use error::RequestError;
@@ -46,8 +47,10 @@ pub fn random_id() -> u64 {
     std::hash::RandomState::new().build_hasher().finish().max(1)
 }
 
-/// Longest command that goes whole to a member that is near.
+/// Longest command or fragment that goes in one packet to a member that is near.
 const NEAR_BYTES_MAX: usize = 16 * 1024;
+/// A probe waits for at least this fraction of the retry interval.
+const PROBE_DIVISOR: u32 = 16;
 
 /// What to do next.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -102,6 +105,10 @@ pub struct Session<C = ()> {
     started: Instant,
     resend_at: Instant,
     pause: Duration,
+    /// The response time of requests that fit a datagram and cross the network.
+    rtt: Rtt,
+    /// When such a request is repeated to the same member before the first retry.
+    probe_at: Option<Instant>,
     copies: Copies,
     /// Sends since there was progress, whole or not.
     tries: u32,
@@ -160,6 +167,8 @@ impl<C> Session<C> {
             started: now,
             resend_at: now,
             pause: Duration::ZERO,
+            rtt: Rtt::default(),
+            probe_at: None,
             copies: Copies::none(now),
             tries: 0,
             redirects: 0,
@@ -262,7 +271,8 @@ impl<C> Session<C> {
 
     /// When [`Session::on_time`] has something to do.
     pub fn resend_at(&self) -> Instant {
-        self.discovery.as_ref().map_or(self.resend_at, |discovery| discovery.due.min(self.resend_at))
+        let at = self.probe_at.unwrap_or(self.resend_at);
+        self.discovery.as_ref().map_or(at, |discovery| discovery.due.min(at))
     }
 
     /// When the request under way is given up.
@@ -313,15 +323,30 @@ impl<C> Session<C> {
             group.encode_request(&request, &mut self.packet);
             self.stride = self.packet.len();
         } else {
-            self.send_in_parts(Upload::new(command, payload_bytes));
+            self.send_in_parts(Upload::new(command, if is_near { NEAR_BYTES_MAX } else { payload_bytes }));
         }
         self.write_packets(group, now);
         self.restart_discovery(group, now);
+        if let Some(timeout) = self.rtt.timeout_ns().filter(|_| self.is_timed()) {
+            self.schedule_probe(
+                group,
+                now + Duration::from_nanos(timeout).max(group.retry() / PROBE_DIVISOR),
+            );
+        }
+    }
+
+    /// Whether the response time is a sample of the round trip. After a probe it is an upper bound.
+    fn is_timed(&self) -> bool {
+        self.tries == 1 && self.upload.is_none() && self.near != Some(self.target)
+    }
+
+    fn schedule_probe(&mut self, group: &Group, at: Instant) {
+        self.probe_at = (at < self.resend_at && at + group.linger() <= self.deadline(group)).then_some(at);
     }
 
     /// Writes what is sent next, and counts it if it is a whole copy of the request.
     fn write_packets(&mut self, group: &Group, now: Instant) {
-        (self.heard, self.asked) = (false, self.target);
+        (self.heard, self.asked, self.probe_at) = (false, self.target, None);
         if let Some(discovery) = &mut self.discovery {
             discovery.on_request_sent(now);
         }
@@ -346,6 +371,12 @@ impl<C> Session<C> {
 
     /// Time passed.
     pub fn on_time(&mut self, group: &Group, now: Instant) -> Step {
+        if self.probe_at.take_if(|at| now >= *at).is_some() && now < self.resend_at && !self.heard {
+            self.write_packets(group, now);
+            // Each interval is twice as long as all before it.
+            self.schedule_probe(group, now + 2 * now.saturating_duration_since(self.started));
+            return Step::Send;
+        }
         if !self.busy || now < self.resend_at {
             return self.discover(group, now);
         }
@@ -466,7 +497,7 @@ impl<C> Session<C> {
     fn end(&mut self) {
         self.busy = false;
         self.target = self.left.take().unwrap_or(self.target);
-        (self.upload, self.pull, self.discovery) = (None, None, None);
+        (self.upload, self.pull, self.discovery, self.probe_at) = (None, None, None, None);
     }
 
     /// Ends the session and starts another, when the fate of a request is open.

@@ -6,6 +6,9 @@ use std::time::{Duration, Instant};
 
 use super::session::Group;
 
+/// Holds the responses to a thousand calls, or the window of a backup. The kernel caps it at `net.core.rmem_max`.
+const RECEIVE_BUFFER_BYTES: usize = 4 << 20;
+
 /// Opens a socket that reaches the members of `group`, in the network namespace of the calling thread.
 pub fn open_socket(group: &Group) -> io::Result<UdpSocket> {
     let any: SocketAddr = match group.members().first() {
@@ -14,7 +17,9 @@ pub fn open_socket(group: &Group) -> io::Result<UdpSocket> {
     };
     // Binding fails while an IPv6 address is tentative.
     let own = group.from().and_then(|own| UdpSocket::bind((own, 0)).ok());
-    own.map_or_else(|| UdpSocket::bind(any), Ok)
+    let socket = own.map_or_else(|| UdpSocket::bind(any), Ok)?;
+    socket2::SockRef::from(&socket).set_recv_buffer_size(RECEIVE_BUFFER_BYTES)?;
+    Ok(socket)
 }
 
 /// Receives a datagram and returns its length, or `None` if none arrives by `deadline`.

@@ -142,7 +142,8 @@ fn an_open_loop_omits_no_wait() {
     let lost = |n| if n == 700 { Act::Ignore } else { Act::Serve };
     let slow = |rate| {
         let ([socket], mut config) = sockets();
-        config.timeouts.client_retry_ms = 100;
+        // The first probe waits for a sixteenth of this.
+        (config.timeouts.client_retry_ms, config.timeouts.request_timeout_ms) = (1600, 10_000);
         let replica = FakeReplica::start(socket, &config, lost);
         let outcome = drive_load(
             &config,

@@ -51,7 +51,7 @@ impl<C> Session<C> {
 
     /// A transfer goes on: the timers begin anew.
     fn progress(&mut self, group: &Group, now: Instant) {
-        (self.tries, self.redirects) = (1, 0);
+        (self.tries, self.redirects, self.probe_at) = (1, 0, None);
         self.restart_discovery(group, now);
         self.pause = group.retry();
         self.resend_at = (now + self.pause).min(self.deadline(group)).max(now);
@@ -71,6 +71,9 @@ impl<C> Session<C> {
         }
         match reply.status {
             ReplyStatus::Ok => {
+                if self.is_timed() {
+                    self.rtt.record(now.saturating_duration_since(self.started).as_nanos() as u64);
+                }
                 self.end();
                 Step::Done
             }

@@ -62,6 +62,24 @@ fn answer(session: &Session, request: u64, status: ReplyStatus, leader: u8) -> C
 }
 
 #[test]
+fn a_lost_request_is_repeated_after_the_measured_round_trip() {
+    let (group, ms) = (group(), Duration::from_millis);
+    for (round_trip, probe) in [(ms(0), RETRY / 16), (ms(10), ms(30)), (ms(50), RETRY)] {
+        let (mut session, start) = begun(&group);
+        assert_eq!(session.resend_at(), start + RETRY, "nothing is measured yet");
+        let now = start + round_trip;
+        assert_eq!(session.on_reply(&group, &answer(&session, 1, ReplyStatus::Ok, 0), now), Step::Done);
+        session.begin_as(&group, Verb::Write, b"command", now);
+        assert_eq!(session.on_time(&group, now), Step::Wait(now + probe));
+        while session.resend_at() <= now + RETRY {
+            assert_eq!(session.on_time(&group, session.resend_at()), Step::Send);
+            assert_eq!((session.target(), u32::from(attempt(packet(&session)))), (0, session.sends()));
+        }
+        assert!((2..=5).contains(&session.sends()));
+    }
+}
+
+#[test]
 fn a_request_travels_under_the_groups_header() {
     let group = group();
     let (session, _) = begun(&group);
