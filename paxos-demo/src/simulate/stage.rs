@@ -153,5 +153,6 @@ fn kind_of(frame: &[u8]) -> Option<String> {
         Kind::Message => format!("{:?}", peer_message(frame)?),
         kind => format!("{kind:?}"),
     };
-    text.split(|c: char| !c.is_alphanumeric()).next().map(str::to_owned)
+    // Scenarios have one name for both requests for missing ops.
+    text.split(|c: char| !c.is_alphanumeric()).next().map(|kind| kind.replace("Nack", "NeedPrepares"))
 }

@@ -1,28 +1,24 @@
 //! A copy of the whole state, from any one member: consistent, since it is the state after one op. The member writes it down beside its
 //! work and gives it in portions, as fast as they are asked for.
 
-use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::net::UdpSocket;
 use std::os::unix::fs::FileExt;
 use std::time::{Duration, Instant};
 
+use electrode::flow::{Limits, Requester};
 use electrode::types::OpNumber;
 
 use super::session::{Group, random_id};
 use super::socket::{ignore_transient, receive};
-use crate::core::snapshot::{self, SnapshotError};
+use crate::core::snapshot::{self, RETAINED_BYTES, SnapshotError};
 use crate::wire::message::{CopyPart, GetCopy, Packet};
 
-/// Portions asked for at a time. The answers fit the receive buffer that a socket has by default.
-const AHEAD: usize = 48;
-/// Bytes after the first portion that is missing up to which others are asked for: the member keeps only a little of what it gave.
-const AHEAD_BYTES: u64 = 2 << 20;
-/// After which a portion is asked for again.
-const RETRY: Duration = Duration::from_millis(20);
-/// Between two questions whether the state is written down.
-const PAUSE: Duration = Duration::from_millis(50);
+/// The smallest window. Its responses fit the default receive buffer of a socket.
+const WINDOW_BYTES_MIN: u64 = 64 * 1024;
+/// The bounds of the retransmission timeout.
+const RETRY_NS: std::ops::RangeInclusive<u64> = 10_000_000..=1_000_000_000;
 /// How long a member may take to write its state down.
 const WRITING_MAX: Duration = Duration::from_secs(600);
 /// How long a member may be silent.
@@ -78,7 +74,7 @@ pub fn copy_state(
             return Err(CopyError::NotWritten(member));
         }
         copy.ask()?;
-        let Some(length) = receive(socket, &mut buffer, Instant::now() + RETRY)? else { continue };
+        let Some(length) = receive(socket, &mut buffer, copy.deadline())? else { continue };
         if let Some(Packet::Copy(part)) = group.parse(&buffer[..length])
             && part.nonce == copy.nonce
         {
@@ -104,10 +100,9 @@ struct Transfer<'a> {
     progress: Progress,
     /// Length of a portion: that of the first one.
     portion: u64,
-    /// The first byte that was never asked for.
-    next: u64,
-    /// When the portions that are missing are asked for again, by where they begin.
-    missing: BTreeMap<u64, Instant>,
+    /// The origin of the requester's clock.
+    started: Instant,
+    requester: Requester,
     packet: Vec<u8>,
 }
 
@@ -120,11 +115,26 @@ impl<'a> Transfer<'a> {
             oldest,
             nonce: random_id(),
             progress: Progress { op: OpNumber(0), bytes: 0, total_bytes: 0 },
-            portion: 0,
-            next: 0,
-            missing: BTreeMap::from([(0, Instant::now())]),
+            portion: 1,
+            started: Instant::now(),
+            requester: Self::requester(group, 0),
             packet: Vec::new(),
         }
+    }
+
+    fn requester(group: &Group, start: u64) -> Requester {
+        Requester::new(
+            Limits::new(group.payload_bytes(false) as u64, WINDOW_BYTES_MIN..=RETAINED_BYTES, RETRY_NS),
+            start,
+        )
+    }
+
+    fn now(&self) -> u64 {
+        self.started.elapsed().as_nanos() as u64
+    }
+
+    fn deadline(&self) -> Instant {
+        self.started + Duration::from_nanos(self.requester.deadline().unwrap_or(0))
     }
 
     fn is_done(&self) -> bool {
@@ -133,17 +143,15 @@ impl<'a> Transfer<'a> {
 
     /// Asks for what is due, and for what comes next.
     fn ask(&mut self) -> io::Result<()> {
-        let now = Instant::now();
-        let missing = self.missing.keys().next().copied().unwrap_or(self.next);
-        let upto = self.progress.total_bytes.min(missing + AHEAD_BYTES);
-        while self.missing.len() < AHEAD && self.next < upto {
-            self.missing.insert(self.next, now);
-            self.next += self.portion;
-        }
+        let end = self
+            .progress
+            .total_bytes
+            .clamp(1, self.requester.received() + RETAINED_BYTES / self.portion * self.portion);
         let (op, oldest, nonce) = (self.progress.op, self.oldest, self.nonce);
-        for (offset, due) in self.missing.iter_mut().filter(|(_, due)| **due <= now) {
-            *due = now + RETRY;
-            let question = GetCopy { nonce, op, oldest, offset: *offset, bytes: 0 };
+        while let Some(range) =
+            self.requester.next_request(self.now(), end, self.portion, self.portion as u32)
+        {
+            let question = GetCopy { nonce, op, oldest, offset: range.start, bytes: 0 };
             self.group.encode_get_copy(question, &mut self.packet);
             ignore_transient(self.socket.send_to(&self.packet, self.group.members()[self.member]))?;
         }
@@ -155,7 +163,7 @@ impl<'a> Transfer<'a> {
         let CopyPart { op, total_bytes, offset, bytes, .. } = *part;
         if bytes.is_empty() {
             // It is being written down.
-            self.missing.values_mut().for_each(|due| *due = Instant::now() + PAUSE);
+            self.requester.on_keepalive(self.now());
             return Ok(false);
         }
         if (op, total_bytes) != (self.progress.op, self.progress.total_bytes) {
@@ -166,14 +174,12 @@ impl<'a> Transfer<'a> {
             file.set_len(0)?;
             self.progress = Progress { op, bytes: 0, total_bytes };
             self.portion = bytes.len() as u64;
-            self.next = self.portion;
-            self.missing = BTreeMap::from([(0, Instant::now())]);
-        }
-        if self.missing.remove(&offset).is_none() {
+            self.requester = Self::requester(self.group, self.portion);
+        } else if !self.requester.on_received(self.now(), offset..offset.saturating_add(bytes.len() as u64)) {
             return Ok(false);
         }
         file.write_all_at(bytes, offset)?;
-        self.progress.bytes += bytes.len() as u64;
+        self.progress.bytes = self.requester.received().min(total_bytes);
         Ok(true)
     }
 }

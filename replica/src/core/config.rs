@@ -14,6 +14,9 @@ pub const WINDOW_OPS: u64 = 4096;
 /// Client sessions that are remembered by default.
 pub const CLIENT_SESSIONS_MAX: usize = 1 << 16;
 
+/// The largest congestion window. It is the size of the endpoint's socket buffers.
+pub(crate) const WINDOW_BYTES_MAX: u64 = 4 << 20;
+
 const MS: u64 = 1_000_000;
 
 /// Configuration of a [`super::Replica`]. Times are in nanoseconds.
@@ -54,11 +57,11 @@ pub struct ReplicaConfig {
     pub commit_notice_delay_ns: u64,
     /// Longest silence of a leader.
     pub heartbeat_ns: u64,
-    /// Time without progress after which a member gets missing batches again (L6).
+    /// The shortest time without progress after which a member gets batches again (L6). A longer round trip raises it.
     pub resend_ns: u64,
     /// Longest time between two resends to a silent member.
     pub resend_max_ns: u64,
-    /// Batches of one resend.
+    /// Batches that the first timeout resends.
     pub resend_batches: usize,
     /// Batches that probe a silent member.
     pub probe_batches: usize,
@@ -66,7 +69,7 @@ pub struct ReplicaConfig {
     pub repair_ops: u64,
     /// Time after which a follower asks again for what is missing; doubles up to `resend_max_ns`.
     pub repair_retry_ns: u64,
-    /// Time within which the leader does not send the same batch to the same member twice on request.
+    /// The longest pause before the leader checks whether the window of a lagging member has room again.
     pub repair_quiet_ns: u64,
     /// First interval between Hellos; doubles up to `hello_max_ns`.
     pub hello_ns: u64,
@@ -164,7 +167,7 @@ impl ReplicaConfig {
             heartbeat_ns: 50 * MS,
             resend_ns: 20 * MS,
             resend_max_ns: 1000 * MS,
-            resend_batches: 64,
+            resend_batches: 16,
             probe_batches: 2,
             repair_ops: 256,
             repair_retry_ns: 5 * MS,

@@ -4,7 +4,7 @@ use electrode::types::{ReplicaId, View};
 
 use super::log::LogEntry;
 use super::membership::Membership;
-use super::peers::Greeting;
+use super::peers::{Greeting, Missing};
 use super::plant::Plant;
 use super::transfer::{Chunk, Donor, Fetch};
 use super::{Action, Context, Departure, Intent, Replica, Role};
@@ -162,7 +162,17 @@ impl<M: StateMachine> Replica<M> {
         let may_send_log = state.is_leader()
             || (role == Role::ViewChange && self.election.has_vote() && from == state.leader());
         match message {
-            PeerMessage::NeedPrepares { view, have, upto } => self.on_need_prepares(from, view, have, upto),
+            PeerMessage::NeedPrepares { view, have, upto }
+                if !self.peers[from].supports(compat::STREAMS_LOG) =>
+            {
+                self.on_missing(from, view, have, Missing::Requested(upto))
+            }
+            PeerMessage::NeedPrepares { view, have, upto } => {
+                self.on_missing(from, view, have, Missing::UpTo(upto))
+            }
+            PeerMessage::Nack { view, have, after, upto } => {
+                self.on_missing(from, view, have, Missing::Gap { after, upto })
+            }
             PeerMessage::Stable { op, .. } if from_leader => self.on_stable(op),
             PeerMessage::Fingerprint { op, fingerprint, oldest } if from_leader => {
                 self.on_fingerprint(from, op, fingerprint, oldest)

@@ -1,4 +1,4 @@
-//! The leader's ops on their way to a commit: queued in the batcher, then in flight.
+//! The leader's ops on their way to a commit: in the backlog under overload, queued in the batcher, then in flight.
 
 use std::collections::VecDeque;
 
@@ -6,16 +6,29 @@ use electrode::types::OpNumber;
 
 use super::batcher::{Batch, Batcher, Batching};
 use super::context::{Context, NEVER};
+use super::peers::Peers;
+use super::sessions::Caller;
 use super::stages::Stages;
 use super::state::State;
 use crate::wire::batch::BatchEntry;
 
-/// The limit on batches in flight when the next one is full. Waiting would not make it larger, followers can buffer this many, and on
-/// disk they share a sync.
-const FULL_BATCHES_MAX: usize = 32;
+/// The backlog holds at most this many windows of ops.
+const BACKLOG_WINDOWS: u64 = 16;
+
+/// A write that waits for room in the window.
+#[derive(Debug)]
+struct Waiting {
+    caller: Caller,
+    command: Vec<u8>,
+    ops: u64,
+    since: u64,
+}
 
 #[derive(Debug)]
 pub struct Pipeline {
+    backlog: VecDeque<Waiting>,
+    backlog_ops: u64,
+    backlog_bytes: usize,
     pub batcher: Batcher,
     /// The last op of each uncommitted batch, and when it was sent.
     in_flight: VecDeque<(OpNumber, u64)>,
@@ -25,7 +38,8 @@ pub struct Pipeline {
 impl Pipeline {
     pub fn new(ctx: &Context) -> Self {
         let batcher = Batcher::new(ctx.config.batching, ctx.config.batch_bytes_max());
-        Self { batcher, in_flight: VecDeque::new(), stalled_since: NEVER }
+        let (backlog, in_flight) = Default::default();
+        Self { backlog, backlog_ops: 0, backlog_bytes: 0, batcher, in_flight, stalled_since: NEVER }
     }
 
     /// Since when ops have been in flight without any commit.
@@ -34,7 +48,11 @@ impl Pipeline {
     }
 
     pub fn has_queued(&self) -> bool {
-        self.batcher.queued_ops() > 0
+        self.batcher.queued_ops() > 0 || !self.backlog.is_empty()
+    }
+
+    pub fn queued_bytes(&self) -> usize {
+        self.batcher.queued_bytes() + self.backlog_bytes
     }
 
     pub fn is_idle(&self) -> bool {
@@ -48,6 +66,48 @@ impl Pipeline {
     /// Queued ops and those in flight share one limit: the fast path's round slots (L1).
     pub fn has_room(&self, ctx: &Context, state: &State, ops: usize) -> bool {
         state.last_op().0 - state.commit().0 + self.batcher.queued_ops() + ops as u64 <= ctx.config.window_ops
+    }
+
+    /// Queues a write. Writes that find the window full wait in order of arrival, so that small ones cannot starve large ones.
+    /// Returns false if the backlog is full or has made a write wait for a leader timeout.
+    pub fn push_write(&mut self, ctx: &Context, state: &State, caller: Caller, command: &[u8]) -> bool {
+        let ops = self.batcher.ops_of(command);
+        if self.backlog.is_empty() && self.has_room(ctx, state, ops) {
+            self.batcher.set_now(ctx.now);
+            self.batcher.push_request(caller.client, caller.request, command);
+            return true;
+        }
+        let waits_since = self.backlog.front().map_or(ctx.now, |oldest| oldest.since).min(self.stalled_since);
+        let accepts = ops as u64 <= ctx.config.window_ops
+            && self.backlog_ops + ops as u64 <= BACKLOG_WINDOWS * ctx.config.window_ops
+            && ctx.now < waits_since + ctx.config.leader_timeout_ns;
+        if accepts {
+            self.backlog_ops += ops as u64;
+            self.backlog_bytes += command.len();
+            self.backlog.push_back(Waiting {
+                caller,
+                command: command.to_vec(),
+                ops: ops as u64,
+                since: ctx.now,
+            });
+        }
+        accepts
+    }
+
+    /// Moves writes from the backlog to the batcher, as far as the window has room.
+    pub fn admit_backlog(&mut self, ctx: &Context, state: &State) {
+        // The path MTU may have changed since a write arrived, and with it the number of its ops.
+        let ops_now = |batcher: &Batcher, next: &Waiting| {
+            batcher.ops_of(&next.command).min(ctx.config.window_ops as usize)
+        };
+        while self.backlog.front().is_some_and(|next| self.has_room(ctx, state, ops_now(&self.batcher, next)))
+            && let Some(Waiting { caller, command, ops, since }) = self.backlog.pop_front()
+        {
+            self.backlog_ops -= ops;
+            self.backlog_bytes -= command.len();
+            self.batcher.set_now(since);
+            self.batcher.push_request(caller.client, caller.request, &command);
+        }
     }
 
     /// Queues an op that does nothing.
@@ -64,11 +124,13 @@ impl Pipeline {
         }
     }
 
-    /// The next batch, if it may be sent now.
-    pub fn take(&mut self, ctx: &Context, time_ms: u64) -> Option<Batch> {
-        let may_send = ctx.config.batching == Batching::One
-            || !self.is_full(ctx)
-            || (self.batcher.next_is_ready() && self.in_flight.len() < FULL_BATCHES_MAX);
+    /// The next batch, if it may be sent now. A few may always be in flight. Further ones must be full, and must fit into the congestion
+    /// windows of a quorum.
+    pub fn take(&mut self, ctx: &Context, state: &State, peers: &Peers, time_ms: u64) -> Option<Batch> {
+        let is_complete = ctx.config.batching == Batching::One || self.batcher.next_is_ready();
+        let ready = || peers.matching(|peer| peer.activity.progress.is_ready_for(state.last_op().next()));
+        let may_send = self.has_queued()
+            && (!self.is_full(ctx) || (is_complete && state.voters().is_quorum(ready().with(ctx.config.me))));
         if may_send { self.batcher.take(time_ms) } else { None }
     }
 

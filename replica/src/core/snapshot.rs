@@ -29,6 +29,7 @@ mod verifier;
 pub use self::origin::Origin;
 use self::restore::restore_machine;
 pub(crate) use self::stream::InParts;
+pub(crate) use self::stream::RETAINED_BYTES;
 pub use self::stream::SnapshotStream;
 pub use self::verifier::Verifier;
 use crate::core::client_table::{ClientTable, Sessions};

@@ -92,8 +92,6 @@ pub struct Driver<M> {
     listed: Vec<SocketAddr>,
     clients: Vec<session::Group>,
     pacer: SnapshotPacer,
-    /// When the next Prepare is for all of them, however far behind.
-    to_all_at: u64,
     log_slots: u64,
     quiet: u32,
     /// How often the CPU was [offered](electrode::courtesy).
@@ -143,7 +141,6 @@ impl<M: StateMachine> Driver<M> {
             replica,
             quiet: 0,
             offers: 0,
-            to_all_at: 0,
             broadcast: Vec::new(),
             storage,
             saving: Saving::default(),
@@ -376,6 +373,10 @@ impl<M: StateMachine> Driver<M> {
         });
         self.offers += courtesy.map_or(0, |courtesy| courtesy.offers());
         sink.kept?;
+        while let Some(gap) = self.endpoint.take_later_gap() {
+            self.replica.report_gap(gap);
+        }
+        self.count_acks();
         Ok(polled?)
     }
 
@@ -408,9 +409,7 @@ impl<M: StateMachine> Driver<M> {
     /// Tells a leader how far each member is.
     fn count_acks(&mut self) {
         if self.replica.is_leading() {
-            for peer in self.peers.iter() {
-                self.replica.on_acked(peer, self.endpoint.acked(peer));
-            }
+            self.replica.on_acks(self.timer.start_ns, self.peers, |peer| self.endpoint.acked(peer));
         }
     }
 

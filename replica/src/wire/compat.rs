@@ -43,6 +43,9 @@ pub(crate) fn vote_message(view: View, vote: Vote, who: Electorate) -> PeerMessa
     }
 }
 
+/// From this version on, a leader understands Nack, and sends its log to a lagging follower without a request for each portion.
+pub(crate) const STREAMS_LOG: Version = Version::REMOVAL;
+
 /// Release 0.1.1 stores no version. The jump in the view number is its only record of version 2.
 pub(crate) fn version_of(view: View) -> Version {
     if is_reconfigurable(view) { Version::RECONFIGURATION } else { Version::FIRST }

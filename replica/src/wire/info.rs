@@ -13,7 +13,7 @@ impl Version {
     pub const FIRST: Self = Self(1);
     /// Release 0.1.1 adds membership changes and version-gated writes.
     pub const RECONFIGURATION: Self = Self(2);
-    /// Release 0.1.2 adds [`PeerInfo`] and the permanent removal of members.
+    /// Release 0.1.2 adds [`PeerInfo`], gap reports and the permanent removal of members.
     pub const REMOVAL: Self = Self(3);
     pub const LATEST: Self = Self::REMOVAL;
 }

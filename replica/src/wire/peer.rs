@@ -5,7 +5,8 @@
 //! | Hello | any, any | until the other's Welcome has arrived; at once when a life is heard of that is news |
 //! | Welcome | any, any | answers every acceptable Hello |
 //! | Refused | any, any | answers a Hello that cannot be accepted, and says why |
-//! | NeedPrepares | follower, leader | ops are missing (a gap in what arrived) |
+//! | NeedPrepares | follower, leader | ops are missing, and none arrive |
+//! | Nack | follower, leader | ops are missing, and a later one has arrived |
 //! | Stable | leader, followers | every member holds these ops: a log may forget them |
 //! | Suspect | follower, any | the leader is silent; a quorum of these starts a view change |
 //! | StartViewChange | any, any | "I left for this view" (VR section 4.2) |
@@ -282,6 +283,17 @@ pub enum PeerMessage {
     },
     /// The sender's protocol versions, limits and capabilities.
     Info(PeerInfo),
+    /// Ops `after + 1 ..= upto` are missing, and a later one has arrived.
+    Nack {
+        /// The follower's view.
+        view: View,
+        /// The last op of its log.
+        have: OpNumber,
+        /// The last op before the gap.
+        after: OpNumber,
+        /// The last op of the gap.
+        upto: OpNumber,
+    },
 }
 
 /// What a replica held when it left its last normal view.

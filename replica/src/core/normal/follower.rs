@@ -1,7 +1,10 @@
 //! The follower applies what its leader ordered, and requests what is missing.
 //!
-//! The fast path has already logged and acknowledged each batch. Reordering makes gaps common, so the first sign of one triggers a
-//! request without any timeout, and each complete response triggers the next.
+//! The fast path has already logged and acknowledged each batch. The follower reports a gap at once. If it knows of ops that
+//! do not arrive, it says so at growing intervals, and the leader decides by the round-trip time whether they are lost. The leader of
+//! an older release needs a request for each portion.
+
+use std::ops::RangeInclusive;
 
 use electrode::types::{OpNumber, ReplicaId, View};
 
@@ -11,6 +14,7 @@ use crate::core::plant::Plant;
 use crate::core::transfer::{Chunk, ChunkResult, Download};
 use crate::core::{Context, Intent, NEVER, News, Replica, Role, State, Warning};
 use crate::machine::StateMachine;
+use crate::wire::compat::STREAMS_LOG;
 use crate::wire::peer::PeerMessage;
 
 #[derive(Debug, Default)]
@@ -19,6 +23,8 @@ pub struct Follower {
     leader_commit: OpNumber,
     /// The highest op known to exist.
     exists: OpNumber,
+    /// The last op of the first gap.
+    gap_end: OpNumber,
     /// The last op of the open request, or 0.
     requested: OpNumber,
     retry_at: u64,
@@ -36,7 +42,7 @@ impl Follower {
     }
 
     pub fn deadline(&self) -> u64 {
-        self.retry_at
+        self.download.as_ref().map_or(self.retry_at, Download::deadline)
     }
 
     pub fn download(&self) -> Option<&Download> {
@@ -44,7 +50,7 @@ impl Follower {
     }
 
     pub fn tick(&mut self, ctx: &mut Context, state: &State) {
-        if ctx.now >= self.retry_at {
+        if ctx.now >= self.deadline() {
             self.retry_ns = (self.retry_ns * 2).min(ctx.config.resend_max_ns);
             self.request_missing(ctx, state);
         }
@@ -60,10 +66,13 @@ impl Follower {
         self.retry_at = ctx.now + self.retry_ns;
         if self.exists <= have {
             (self.retry_at, self.retry_ns, self.requested) = (NEVER, ctx.config.repair_retry_ns, OpNumber(0));
+            self.download = None;
         } else if let Some(download) = &mut self.download {
             download.request(ctx, state.leader());
         } else {
-            self.requested = self.exists.min(OpNumber(have.0 + ctx.config.repair_ops));
+            // A request must not include the batches that wait behind a gap.
+            let end = if self.gap_end > have { self.gap_end } else { self.exists };
+            self.requested = end.min(OpNumber(have.0 + ctx.config.repair_ops));
             ctx.counters.repairs_asked += 1;
             ctx.send(
                 state.leader(),
@@ -79,7 +88,7 @@ impl Follower {
         } else if self.download.is_none() {
             ctx.report(News::CatchesUp { have: state.last_op() });
             (self.download, self.exists) =
-                (Some(Download::new(ctx.now)), self.exists.max(OpNumber(oldest.0 - 1)));
+                (Some(Download::new(ctx)), self.exists.max(OpNumber(oldest.0 - 1)));
             self.reset_backoff(ctx);
             self.request_missing(ctx, state);
         }
@@ -111,7 +120,10 @@ impl<M: StateMachine> Replica<M> {
         self.store(entry);
         let follower = &mut self.follower;
         if follower.retry_at != NEVER {
-            if last >= follower.exists || (follower.requested > OpNumber(0) && last >= follower.requested) {
+            let is_answered = follower.requested > OpNumber(0) && last >= follower.requested;
+            if last >= follower.exists
+                || (is_answered && !self.peers[self.state.leader()].supports(STREAMS_LOG))
+            {
                 follower.request_missing(&mut self.ctx, &self.state);
             } else {
                 follower.reset_backoff(&self.ctx);
@@ -148,9 +160,26 @@ impl<M: StateMachine> Replica<M> {
             return self.ctx.ignore();
         }
         self.follower.exists = self.follower.exists.max(seen);
-        // An open request covers the start of the gap, and its response triggers the next one.
-        if self.follower.requested <= have.max(self.state.last_op()) {
+        if self.peers[self.state.leader()].supports(STREAMS_LOG) {
+            (self.follower.gap_end, self.follower.requested) = (seen, seen);
+            self.follower.reset_backoff(&self.ctx);
+            self.report_gap(have.next()..=seen);
+        } else if self.follower.requested <= have.max(self.state.last_op()) {
+            // Otherwise an open request covers the start of the gap, and its response triggers the next one.
             self.follower.request_missing(&mut self.ctx, &self.state);
+        }
+    }
+
+    /// Tells the leader that these ops are missing although a later one has arrived.
+    pub(crate) fn report_gap(&mut self, gap: RangeInclusive<OpNumber>) {
+        let Self { ctx, state, follower, .. } = self;
+        if state.is_follower()
+            && follower.download.is_none()
+            && self.peers[state.leader()].supports(STREAMS_LOG)
+        {
+            let (have, after, upto) = (state.last_op(), OpNumber(gap.start().0 - 1), *gap.end());
+            ctx.counters.repairs_asked += 1;
+            ctx.send(state.leader(), PeerMessage::Nack { view: state.view(), have, after, upto });
         }
     }
 
@@ -169,11 +198,9 @@ impl<M: StateMachine> Replica<M> {
         let Self { ctx, state, follower, .. } = self;
         match follower.download.as_mut().and_then(|download| download.on_chunk(ctx, chunk)) {
             None => {}
-            Some(ChunkResult::Partial { needs_request }) => {
+            Some(ChunkResult::Partial) => {
                 follower.reset_backoff(ctx);
-                if needs_request {
-                    follower.request_missing(ctx, state);
-                }
+                follower.request_missing(ctx, state);
             }
             Some(ChunkResult::Complete(snapshot)) if chunk.op > state.last_op() || ctx.planted(Plant::P5) => {
                 follower.download = None;

@@ -6,7 +6,7 @@ use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
 use super::check_quorum::CheckQuorum;
 use super::divergence::{Announcer, fingerprint};
 use crate::core::log::LogEntry;
-use crate::core::peers::resend;
+use crate::core::peers::{Missing, resend};
 use crate::core::plant::Plant;
 use crate::core::{Action, Context, Departure, NEVER, Replica, State};
 use crate::machine::StateMachine;
@@ -20,6 +20,8 @@ const BUSY_NOTICES: u32 = 64;
 const BUSY_DELAY_FACTOR: u64 = 4;
 /// No-ops in flight at a time to free expired state. A client's write waits behind at most this many.
 const RECLAIM_OPS: u64 = 64;
+/// Followers that are left out of broadcasts get this many commit notices per heartbeat interval, from which they learn that they lag.
+const LAGGING_NOTICES: u64 = 10;
 
 #[derive(Debug)]
 pub struct Leader {
@@ -106,6 +108,7 @@ impl<M: StateMachine> Replica<M> {
 
     /// Sends the queued ops, as far as the pipeline has room.
     pub(in crate::core) fn prepare_queued(&mut self, time_ms: u64) {
+        self.pipeline.admit_backlog(&self.ctx, &self.state);
         if self.reads.needs_op(self.ctx.now, &self.state)
             && !self.pipeline.is_full(&self.ctx)
             && !self.pipeline.has_queued()
@@ -115,7 +118,7 @@ impl<M: StateMachine> Replica<M> {
         if self.pipeline.is_idle() && self.leadership_transfer.is_none() {
             self.reclaim_expired(time_ms);
         }
-        while let Some(batch) = self.pipeline.take(&self.ctx, time_ms) {
+        while let Some(batch) = self.pipeline.take(&self.ctx, &self.state, &self.peers, time_ms) {
             self.prepare(batch.ops, batch.since, batch.payload);
         }
     }
@@ -153,10 +156,15 @@ impl<M: StateMachine> Replica<M> {
         state.append(entry.clone()).expect("the batch is numbered to continue the log");
         self.pipeline.on_sent(ctx.now, last);
         self.reads.lease.on_sent(ctx.now, last);
-        self.peers.start_resend_timers(ctx.now);
         self.stages.queued.note(ctx.now.saturating_sub(queued_at));
         leader.notices_saved = leader.notices_saved.saturating_add((leader.notice_at != NEVER).into());
-        leader.on_broadcast(ctx);
+        if self.peers.on_broadcast(ctx, &entry) {
+            leader.on_broadcast(ctx);
+        } else {
+            leader.notice_at = NEVER;
+            leader.heartbeat_at =
+                leader.heartbeat_at.min(ctx.now + ctx.config.heartbeat_ns / LAGGING_NOTICES);
+        }
         leader.compact_at = leader.compact_at.min(ctx.now + ctx.config.heartbeat_ns);
         ctx.counters.prepares += 1;
         ctx.push(Action::Prepare { first, last, commit: state.commit(), payload });
@@ -189,11 +197,28 @@ impl<M: StateMachine> Replica<M> {
         self.answer_reads(self.state.applied(), None);
     }
 
-    /// Passes on the endpoint's highest acknowledgement from a member. Call it before a tick.
+    /// Passes on the endpoint's highest acknowledgement from a member. Call it before a tick, and preferably after every poll,
+    /// because acks open the member's congestion window.
     pub fn on_acked(&mut self, peer: ReplicaId, op: OpNumber) {
-        if self.state.is_leader() {
-            self.peers.on_acked(self.ctx.now, peer, op.min(self.state.last_op()));
+        let (now, last_op) = (self.ctx.now, self.state.last_op());
+        if self.state.is_leader()
+            && self.peers.on_acked(now, peer, op.min(last_op), last_op)
+            && !self.peers[peer].activity.progress.was_sent(last_op)
+        {
+            self.on_catching_up(peer);
+            self.donor.on_progress(now, peer, op);
         }
+    }
+
+    /// Passes on the highest acknowledgements of `members`.
+    pub(crate) fn on_acks(&mut self, now: u64, members: ReplicaSet, acked: impl Fn(ReplicaId) -> OpNumber) {
+        self.ctx.advance(now);
+        members.iter().for_each(|member| self.on_acked(member, acked(member)));
+    }
+
+    /// The followers that get the Prepare that ends in `last`. The others are served from the log later.
+    pub(crate) fn prepare_targets(&self, last: OpNumber) -> ReplicaSet {
+        self.peers.matching(|peer| peer.activity.progress.was_sent(last)).without(self.ctx.config.me)
     }
 
     /// The kernel made no copies for `targets` of the broadcast that ended in `op` (L7).
@@ -204,19 +229,19 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    pub(in crate::core) fn on_need_prepares(
+    pub(in crate::core) fn on_missing(
         &mut self,
         from: ReplicaId,
         view: View,
         have: OpNumber,
-        upto: OpNumber,
+        missing: Missing,
     ) {
         if !self.state.is_leader() || view != self.state.view() {
             return self.ctx.ignore();
         }
         self.on_catching_up(from);
         if self.donor.has_log_after(&mut self.ctx, &self.state, &self.peers, from, have) {
-            self.peers[from].activity.progress.request_repair(&mut self.ctx, &self.state, from, have, upto);
+            self.peers[from].activity.progress.on_report(&mut self.ctx, &self.state, from, have, missing);
         }
     }
 

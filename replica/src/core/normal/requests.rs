@@ -134,13 +134,10 @@ impl<M: StateMachine> Replica<M> {
         if has_time && !self.is_within_quota(caller, command) {
             return false;
         }
-        if !has_time || !self.pipeline.has_room(&self.ctx, &self.state, self.pipeline.batcher.ops_of(command))
-        {
+        if !has_time || !self.pipeline.push_write(&self.ctx, &self.state, caller, command) {
             self.reject_for_now(caller);
             return true;
         }
-        self.pipeline.batcher.set_now(self.ctx.now);
-        self.pipeline.batcher.push_request(caller.client, caller.request, command);
         self.sessions.accept(&mut self.ctx, caller);
         false
     }
@@ -182,9 +179,8 @@ impl<M: StateMachine> Replica<M> {
         let (max, member) = self.peers.state_bytes_max(self.state.voters().voters());
         let (machine, log) = (self.service.machine(), self.state.log());
         let (state_bytes, max) = machine.stats().bytes.map_or((0, UNBOUNDED), |bytes| (bytes, max));
-        let queued = self.pipeline.batcher.queued_bytes()
-            + self.sessions.fragment_bytes()
-            + self.service.partial_bytes();
+        let queued =
+            self.pipeline.queued_bytes() + self.sessions.fragment_bytes() + self.service.partial_bytes();
         let needed =
             |unapplied: usize| state_bytes.saturating_add((queued + command.len() + unapplied) as u64);
         let fits = |unapplied| needed(unapplied) <= max && machine.has_room_for(command, queued + unapplied);

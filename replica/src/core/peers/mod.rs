@@ -20,7 +20,7 @@ use crate::wire::peer::{ViewStart, Vote};
 use crate::wire::voters::Electorate;
 pub use handshake::{Greeting, Handshake};
 pub use info::UNBOUNDED;
-pub use progress::{Progress, resend};
+pub use progress::{Missing, Progress, resend};
 
 #[derive(Clone, Debug)]
 pub struct Peer {
@@ -58,8 +58,8 @@ pub struct Activity {
 }
 
 impl Activity {
-    fn new(ctx: &Context, heard_at: u64) -> Self {
-        let progress = Progress::new(ctx.config.resend_ns);
+    fn new(ctx: &Context, heard_at: u64, last_op: OpNumber) -> Self {
+        let progress = Progress::new(&ctx.config, last_op);
         Self {
             suspected_at: NEVER,
             waiting_at: NEVER,
@@ -79,7 +79,7 @@ impl Peer {
             is_removed: ctx.removed.iter().any(|member| member.index() == index),
             admitted: Incarnation::default(),
             candidate: Incarnation::default(),
-            activity: Activity::new(ctx, 0),
+            activity: Activity::new(ctx, 0, OpNumber(0)),
         };
         if index == ctx.config.me.index() {
             peer.admitted.number = ctx.config.incarnation;
@@ -149,10 +149,10 @@ impl Peers {
         let peer = &mut self[member];
         let next = std::mem::take(peer.reports(incarnation));
         peer.candidate = std::mem::replace(&mut peer.admitted, next);
-        let activity = Activity::new(ctx, peer.activity.heard_at);
+        let activity = Activity::new(ctx, peer.activity.heard_at, state.last_op());
         let previous = std::mem::replace(&mut peer.activity, activity);
         if state.is_leader() {
-            peer.activity.progress.inherit(&previous.progress, state.last_op());
+            peer.activity.progress.inherit(previous.progress, state.last_op());
             if incarnation != 0 {
                 peer.activity.progress.start(ctx, state.last_op());
             }
@@ -196,7 +196,7 @@ impl Peers {
     /// Call when the role has changed. A new leader gives every peer a full timeout to respond.
     pub fn reset_activity(&mut self, ctx: &Context, state: &State) {
         for (index, peer) in self.records.iter_mut().enumerate() {
-            peer.activity = Activity::new(ctx, ctx.now);
+            peer.activity = Activity::new(ctx, ctx.now, state.last_op());
             if state.is_leader() && peer.is_admitted() && index != self.me.index() {
                 peer.activity.progress.start(ctx, state.last_op());
             }

@@ -1,68 +1,103 @@
-//! The leader's view of each follower's log, and retransmission (L6).
+//! The leader's view of each follower's log, with flow control and retransmission (L6).
 //!
-//! Acknowledgements are cumulative. A follower that is behind and makes no progress for `resend_ns` gets its missing batches. If that
-//! does not help, it gets a few batches at growing intervals. A follower that requests a repair gets it at once, in portions that
-//! leave room for new Prepares.
+//! Each follower has its own congestion window. It takes part in broadcasts while it has been sent the whole log and its window has
+//! room. Otherwise it lags, and is served from the log as its acks arrive, in portions that leave room for new Prepares. What it reports
+//! as missing is retransmitted at once. If it makes no progress, it gets probes at growing intervals.
 
-use electrode::abi::MEMBERS_MAX;
+use std::collections::BTreeMap;
+
+use electrode::abi::HEADER_BYTES;
+use electrode::flow::{Limits, Sender};
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet};
 
-use super::Peers;
+use super::{Activity, Peers};
 use crate::core::action::Action;
+use crate::core::config::{ReplicaConfig, WINDOW_BYTES_MAX};
 use crate::core::context::{Context, NEVER};
 use crate::core::log::LogEntry;
 use crate::core::pace::{self, Pace};
 use crate::core::state::State;
 
-/// Batches in one portion of a repair, and the pause after it.
+/// The smallest window: two bursts of Prepares, each of which gets one ack.
+const WINDOW_DATAGRAMS_MIN: u64 = 32;
+/// After this many timeouts, the leader no longer assumes that it knows where the follower's log ends.
+const SILENT_TIMEOUTS: u32 = 3;
+/// Batches in one portion for a lagging follower, and the pause after it.
 const BURST: u64 = 32;
 const PAUSE_NS: u64 = 100_000;
+/// The kernel wakes the leader only for a quorum, so the acks of a lagging follower are polled this many times per round trip.
+const POLLS_PER_RTT: u64 = 8;
 /// A follower is far behind if it lacks more committed ops than this many repairs hold. Under load it gets two ops for each new one.
 const FAR_REPAIRS: u64 = 16;
 /// Those ops are spread over this many portions, because many ops commit at once after a pause.
 const SPREAD: u64 = 16;
 
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct Progress {
     /// The follower has passed the handshake. Before that, its gate is closed.
     is_started: bool,
     acked: OpNumber,
     /// Acknowledgements up to this op may come from an earlier incarnation.
     stale_upto: OpNumber,
-    /// `acked` has grown since `resend_at` was set.
+    /// The stream to the follower began after op `base` and has reached `sent`. Its packets are numbered by their last ops.
+    flow: Sender,
+    base: OpNumber,
+    sent: OpNumber,
+    probe_at: u64,
+    /// `acked` has grown since `probe_at` was set.
     has_advanced: bool,
-    resend_at: u64,
-    interval_ns: u64,
-    /// The last op that was sent on request, and when.
-    repaired: OpNumber,
-    repaired_at: u64,
-    /// The last op requested, and when the next portion is due.
-    requested: OpNumber,
-    repair_at: u64,
-    /// While the follower is far behind: the ops that it has earned, those that it may get now, and when it gets more.
+    /// When to send from the log next.
+    send_at: u64,
+    /// While the follower is far behind: the ops that it has earned, and those that it may get now.
     pace: Pace,
     earned: u64,
     credit: u64,
-    paced_until: u64,
 }
 
 impl Progress {
-    pub(super) fn new(interval_ns: u64) -> Self {
-        Self { resend_at: NEVER, repair_at: NEVER, interval_ns, ..Self::default() }
+    /// The follower is assumed to hold the log up to `last_op` until it says otherwise.
+    pub(super) fn new(config: &ReplicaConfig, last_op: OpNumber) -> Self {
+        let datagram = (HEADER_BYTES + config.payload_bytes_max) as u64;
+        let window = WINDOW_DATAGRAMS_MIN * datagram..=WINDOW_BYTES_MAX;
+        Self {
+            is_started: false,
+            acked: OpNumber(0),
+            stale_upto: OpNumber(0),
+            flow: Sender::new(Limits::new(datagram, window, config.resend_ns..=config.resend_max_ns)),
+            base: last_op,
+            sent: last_op,
+            probe_at: NEVER,
+            has_advanced: false,
+            send_at: NEVER,
+            pace: Pace::default(),
+            earned: 0,
+            credit: 0,
+        }
     }
 
     /// The endpoint keeps a member's highest ack across its incarnations, and rollback detection needs it (D7).
-    pub(super) fn inherit(&mut self, previous: &Self, last_op: OpNumber) {
+    pub(super) fn inherit(&mut self, previous: Self, last_op: OpNumber) {
         (self.acked, self.stale_upto) =
             (previous.acked, if previous.is_started { last_op } else { previous.stale_upto });
+        self.flow = previous.flow;
+        self.restart_after(last_op);
+    }
+
+    fn restart_after(&mut self, op: OpNumber) {
+        self.flow.restart();
+        (self.base, self.sent) = (op, op);
     }
 
     /// An incarnation of the follower was admitted.
     pub(super) fn start(&mut self, ctx: &Context, last_op: OpNumber) {
         self.is_started = true;
-        if last_op > self.acked {
-            self.resend_at = self.resend_at.min(ctx.now + ctx.config.resend_ns);
-        }
+        self.restart_timer(ctx.now, last_op);
+    }
+
+    fn restart_timer(&mut self, now: u64, last_op: OpNumber) {
+        self.has_advanced = false;
+        self.probe_at =
+            if self.is_started && self.acked < last_op { now + self.flow.timeout_ns() } else { NEVER };
     }
 
     pub(super) fn acked(&self) -> OpNumber {
@@ -77,67 +112,124 @@ impl Progress {
         self.is_started && self.acked >= op
     }
 
-    /// The follower requests the ops after `have`. Those that were sent a moment ago are not sent again.
-    pub fn request_repair(
+    pub fn was_sent(&self, op: OpNumber) -> bool {
+        self.sent >= op
+    }
+
+    /// Whether it can take part in the broadcast of the batch that starts at `first`.
+    pub fn is_ready_for(&self, first: OpNumber) -> bool {
+        self.sent.next() == first && self.flow.has_room()
+    }
+
+    fn on_sent(&mut self, now: u64, entry: &LogEntry) {
+        self.flow.on_sent(now, entry.last.0, (HEADER_BYTES + entry.payload.len()) as u32);
+        self.sent = entry.last;
+    }
+
+    /// The follower holds the log up to `have`, and lacks `missing`.
+    pub fn on_report(
         &mut self,
         ctx: &mut Context,
         state: &State,
         to: ReplicaId,
         have: OpNumber,
-        upto: OpNumber,
+        missing: Missing,
     ) {
-        let is_in_transit = ctx.now < self.repaired_at.saturating_add(ctx.config.repair_quiet_ns);
-        self.repaired = if is_in_transit { have.max(self.repaired) } else { have };
-        self.requested = upto.min(OpNumber(self.repaired.0 + ctx.config.repair_ops));
-        self.repair(ctx, state, to);
+        let have = have.max(self.confirmed()).min(state.last_op());
+        let is_stream_intact = (self.base..=self.sent).contains(&have);
+        let batches_upto = |op| have.0 + 1..=state.log().get(op).map_or(op, |entry| entry.last).0;
+        match missing {
+            _ if !is_stream_intact => self.restart_after(have),
+            // A probe opens a gap that reaches beyond the stream, and proves no loss.
+            Missing::Gap { after, upto } if upto < self.sent => {
+                self.flow.on_gap(ctx.now, after.0 + 1..=upto.0)
+            }
+            Missing::Gap { after, upto } => self.flow.on_missing(ctx.now, after.0 + 1..=upto.0),
+            Missing::UpTo(upto) => self.flow.on_missing(ctx.now, batches_upto(upto)),
+            Missing::Requested(upto) => self.flow.on_gap(ctx.now, batches_upto(upto)),
+        }
+        if self.base < have && have <= self.stale_upto.min(self.acked) {
+            // The acks of an earlier incarnation hide those of this one.
+            self.flow.on_ack(ctx.now, have.0);
+        }
+        if !is_stream_intact || self.flow.has_lost() {
+            self.restart_timer(ctx.now, state.last_op());
+            self.send_from_log(ctx, state, to);
+        }
     }
 
-    fn repair(&mut self, ctx: &mut Context, state: &State, to: ReplicaId) {
-        let (now, commit, repair_ops) = (ctx.now, state.commit(), ctx.config.repair_ops);
-        if now < self.paced_until && self.credit == 0 {
-            self.repair_at = self.paced_until;
-            return;
+    /// Takes the next batch that the window admits: a lost one, or else the first that was never sent.
+    fn next_batch<'a>(&mut self, now: u64, state: &'a State) -> Option<&'a LogEntry> {
+        if let Some(last) = self.flow.next_retransmission(now) {
+            return state.log().get(OpNumber(last));
         }
-        self.repair_at = NEVER;
-        let load =
-            self.pace.look(now, commit).filter(|_| self.repaired.0 + FAR_REPAIRS * repair_ops < commit.0);
+        let entry = self.flow.has_room().then(|| state.log().get(self.sent.next()))??;
+        self.on_sent(now, entry);
+        Some(entry)
+    }
+
+    fn send_from_log(&mut self, ctx: &mut Context, state: &State, to: ReplicaId) {
+        let (now, commit, repair_ops) = (ctx.now, state.commit(), ctx.config.repair_ops);
+        let load = self.pace.look(now, commit).filter(|_| self.sent.0 + FAR_REPAIRS * repair_ops < commit.0);
         if let Some(load) = &load {
             self.earned = (self.earned + 2 * (commit.0 - load.after.0)).min(SPREAD * repair_ops);
             self.credit = self.credit.max(self.earned / SPREAD);
-            self.paced_until = now + pace::PAUSE_NS;
         }
-        let entries = state.log().entries_from(self.repaired.next());
-        for (sent, entry) in (0..).zip(entries.take_while(|entry| entry.first <= self.requested)) {
-            if sent == BURST || (load.is_some() && self.credit == 0 && sent > 0) {
-                self.repair_at = if sent == BURST { now + PAUSE_NS } else { self.paced_until };
-                break;
-            }
+        self.send_at = now + PAUSE_NS;
+        for _ in 0..BURST {
+            let Some(entry) = self.next_batch(now, state) else {
+                let waits =
+                    self.flow.timeouts() == 0 && (self.sent < state.last_op() || self.flow.has_lost());
+                self.send_at = if waits { self.poll_at(ctx) } else { NEVER };
+                return;
+            };
             let ops = entry.last.0 - entry.first.0 + 1;
             (self.credit, self.earned) = (self.credit.saturating_sub(ops), self.earned.saturating_sub(ops));
             ctx.counters.repairs += 1;
             resend(ctx, state, entry, ReplicaSet::EMPTY.with(to));
-            (self.repaired, self.repaired_at) = (entry.last, now);
-            // The follower is alive, and the timer need not repeat this batch yet.
-            (self.interval_ns, self.resend_at) = (ctx.config.resend_ns, now + ctx.config.resend_ns);
+            if load.is_some() && self.credit == 0 {
+                self.send_at = now + pace::PAUSE_NS;
+                return;
+            }
         }
     }
 
-    /// How many batches the timer resends now.
-    fn batches_due(&mut self, ctx: &Context, last_op: OpNumber) -> usize {
-        let config = &ctx.config;
-        if ctx.now < self.resend_at {
-            return 0;
-        }
-        if std::mem::take(&mut self.has_advanced) || self.acked >= last_op {
-            self.interval_ns = config.resend_ns;
-            self.resend_at = if self.acked >= last_op { NEVER } else { ctx.now + self.interval_ns };
-            return 0;
-        }
-        let is_silent = self.interval_ns > config.resend_ns;
-        self.interval_ns = (self.interval_ns * 2).min(config.resend_max_ns);
-        self.resend_at = ctx.now + self.interval_ns;
-        if is_silent { config.probe_batches } else { config.resend_batches }
+    fn poll_at(&self, ctx: &Context) -> u64 {
+        let interval = self.flow.rtt().smoothed_ns().map_or(NEVER, |rtt| rtt / POLLS_PER_RTT);
+        ctx.now + interval.min(ctx.config.repair_quiet_ns).max(PAUSE_NS)
     }
+
+    /// The newest op of a probe, which makes the follower acknowledge everything or report a gap. It lies beyond the stream only for a
+    /// follower that may have got further by state transfer.
+    fn probe_end(&self, state: &State) -> OpNumber {
+        let is_streaming = self.flow.bytes_in_flight() > 0 && self.sent >= state.log().first_op();
+        if is_streaming && self.flow.timeouts() < SILENT_TIMEOUTS { self.sent } else { state.last_op() }
+    }
+
+    /// How many of the oldest unacknowledged batches the timer resends now.
+    fn probes_due(&mut self, ctx: &Context, last_op: OpNumber) -> usize {
+        if ctx.now < self.probe_at {
+            return 0;
+        }
+        if self.has_advanced {
+            self.restart_timer(ctx.now, last_op);
+            return 0;
+        }
+        self.flow.on_timeout(ctx.now);
+        self.restart_timer(ctx.now, last_op);
+        if self.flow.timeouts() > 1 { ctx.config.probe_batches } else { ctx.config.resend_batches }
+    }
+}
+
+/// What a follower lacks.
+#[derive(Copy, Clone, Debug)]
+pub enum Missing {
+    /// The ops from the end of its log up to this one. They may be on their way.
+    UpTo(OpNumber),
+    /// The same from an older release, which has no other way to report a gap.
+    Requested(OpNumber),
+    /// The ops `after + 1 ..= upto`, although a later one has arrived.
+    Gap { after: OpNumber, upto: OpNumber },
 }
 
 pub fn resend(ctx: &mut Context, state: &State, entry: &LogEntry, targets: ReplicaSet) {
@@ -146,53 +238,77 @@ pub fn resend(ctx: &mut Context, state: &State, entry: &LogEntry, targets: Repli
 }
 
 impl Peers {
-    /// Records the endpoint's highest acknowledgement from a member.
-    pub fn on_acked(&mut self, now: u64, member: ReplicaId, op: OpNumber) {
-        if op > self.acked(member) && self.contains(member) {
-            let activity = &mut self[member].activity;
-            (activity.progress.acked, activity.progress.has_advanced, activity.heard_at) = (op, true, now);
+    /// Records the endpoint's highest acknowledgement from a member. Returns whether it is progress.
+    pub fn on_acked(&mut self, now: u64, member: ReplicaId, op: OpNumber, last_op: OpNumber) -> bool {
+        if op <= self.acked(member) || !self.contains(member) {
+            return false;
         }
+        let activity = &mut self[member].activity;
+        let progress = &mut activity.progress;
+        (progress.acked, progress.sent, activity.heard_at) = (op, progress.sent.max(op), now);
+        progress.flow.on_ack(now, op.0);
+        progress.has_advanced = true;
+        if op == last_op || progress.probe_at > now + progress.flow.timeout_ns() {
+            progress.restart_timer(now, last_op);
+        }
+        if progress.is_started
+            && progress.send_at == NEVER
+            && (progress.sent < last_op || progress.flow.has_lost())
+        {
+            progress.send_at = now;
+        }
+        true
     }
 
-    /// A Prepare was broadcast, so followers that were up to date have something to acknowledge.
-    pub fn start_resend_timers(&mut self, now: u64) {
-        for progress in self.activities().map(|activity| &mut activity.progress) {
-            if progress.is_started && progress.resend_at == NEVER {
-                progress.resend_at = now + progress.interval_ns;
+    /// A new batch goes to the followers that are ready for it. Returns whether all are.
+    pub fn on_broadcast(&mut self, ctx: &Context, entry: &LogEntry) -> bool {
+        let mut reaches_all = true;
+        for (index, peer) in self.records.iter_mut().enumerate() {
+            let progress = &mut peer.activity.progress;
+            if index == self.me.index() || peer.is_removed {
+                continue;
+            } else if progress.is_ready_for(entry.first) {
+                progress.on_sent(ctx.now, entry);
+            } else {
+                reaches_all = false;
+                if progress.is_started && progress.send_at == NEVER && progress.flow.timeouts() == 0 {
+                    progress.send_at = progress.poll_at(ctx);
+                }
+            }
+            if progress.probe_at == NEVER {
+                progress.restart_timer(ctx.now, entry.last);
             }
         }
+        reaches_all
     }
 
     pub fn resend_deadline(&self) -> u64 {
         let progress = self.records.iter().map(|peer| &peer.activity.progress);
-        progress.map(|progress| progress.resend_at.min(progress.repair_at)).min().unwrap_or(NEVER)
+        progress.map(|progress| progress.probe_at.min(progress.send_at)).min().unwrap_or(NEVER)
     }
 
-    /// Sends the retransmissions and repairs that are due. Every follower in the view holds the `inherited` ops.
+    /// Sends the probes and the portions of the log that are due. Every follower in the view holds the `inherited` ops.
     pub fn resend_due(&mut self, ctx: &mut Context, state: &State, inherited: OpNumber) {
-        let mut wanted = [(OpNumber(0), 0); MEMBERS_MAX];
-        for (activity, wanted) in self.activities().zip(&mut wanted) {
-            let next = activity.progress.acked.max(inherited).next().max(state.log().first_op());
-            *wanted = (next, activity.progress.batches_due(ctx, state.last_op()));
-        }
         // Each batch is sent once, oldest first, to all followers that lack it.
-        while let Some(oldest) = wanted.iter().filter(|(_, left)| *left > 0).map(|(next, _)| *next).min()
-            && let Some(entry) = state.log().get(oldest)
-        {
-            let mut targets = ReplicaSet::EMPTY;
-            for (member, (next, left)) in (0..).map(ReplicaId).zip(&mut wanted) {
-                if *left > 0 && *next <= entry.last {
-                    targets = targets.with(member);
-                    (*next, *left) =
-                        (entry.last.next(), if entry.last < state.last_op() { *left - 1 } else { 0 });
+        let mut probes: BTreeMap<OpNumber, (&LogEntry, ReplicaSet)> = BTreeMap::new();
+        for (member, Activity { progress, .. }) in (0..).map(ReplicaId).zip(self.activities()) {
+            let (count, held) = (progress.probes_due(ctx, state.last_op()), progress.acked.max(inherited));
+            if count > 0 {
+                let end = progress.probe_end(state);
+                let batches = state.log().entries_from(held.next()).take(count).chain(state.log().get(end));
+                for entry in batches.filter(|entry| held < entry.last && entry.last <= end) {
+                    let (_, targets) = probes.entry(entry.last).or_insert((entry, ReplicaSet::EMPTY));
+                    *targets = targets.with(member);
                 }
             }
+        }
+        for (entry, targets) in probes.into_values() {
             ctx.counters.resends += 1;
             resend(ctx, state, entry, targets);
         }
         for (member, activity) in (0..).map(ReplicaId).zip(self.activities()) {
-            if activity.progress.repair_at <= ctx.now {
-                activity.progress.repair(ctx, state, member);
+            if activity.progress.send_at <= ctx.now {
+                activity.progress.send_from_log(ctx, state, member);
             }
         }
     }

@@ -13,6 +13,8 @@ pub(super) const PART_BYTES: usize = 64 * 1024;
 const AHEAD: usize = 16;
 /// Parts that stay after later ones were read, for what got lost on its way.
 const BEHIND: usize = 64;
+/// A reader can go back this far.
+pub(crate) const RETAINED_BYTES: u64 = (BEHIND * PART_BYTES) as u64;
 
 /// Where [`super::Snapshot::write`] puts the parts.
 pub type Parts = SyncSender<Bytes>;

@@ -138,14 +138,22 @@ fn one_request_a_prepare_pipelines_up_to_the_window() {
     let actions = drain(&mut replica);
     assert_eq!(prepares(&actions), [(1, 1), (2, 2), (3, 3)]);
     let refused = |client, why: &[u8]| (client, ReplyStatus::TryAgain, why.to_vec());
-    assert_eq!(replies(&actions), [refused(4, b"busy"), refused(5, b"busy")]);
+    assert_eq!(replies(&actions), [], "two wait in the backlog");
     let late = replica.ctx.config.leader_timeout_ns;
-    ask(&mut replica, late, 4, 1, &set("v"));
-    assert_eq!(replies(&drain(&mut replica)), [refused(4, b"alone")], "nobody has acknowledged anything");
+    ask(&mut replica, late, 6, 1, &set("v"));
+    assert_eq!(
+        replies(&drain(&mut replica)),
+        [refused(6, &b"alone"[..])],
+        "nobody has acknowledged anything"
+    );
     replica.on_quorum(late, op(1));
+    assert_eq!(prepares(&drain(&mut replica)), [(4, 4)]);
+    ask(&mut replica, late, 6, 1, &set("v"));
+    assert_eq!(replies(&drain(&mut replica)), [refused(6, b"busy")], "the backlog moves too slowly");
+    replica.on_quorum(late, op(3));
     drain(&mut replica);
-    ask(&mut replica, late, 4, 1, &set("v"));
-    assert_eq!(prepares(&drain(&mut replica)), [(4, 4)], "told to try again means that nothing was done");
+    ask(&mut replica, late, 6, 1, &set("v"));
+    assert_eq!(prepares(&drain(&mut replica)), [(6, 6)], "told to try again means that nothing was done");
 }
 
 #[test]

@@ -8,6 +8,7 @@ mod compare;
 mod discovery;
 mod donor;
 mod eviction;
+mod flow;
 mod follower;
 mod formation;
 mod founding;

@@ -43,11 +43,15 @@ fn each_batch_leaves_once_for_all_who_miss_it() {
     let mut replica = with_prepared(4, 6, |config| config.resend_batches = 4);
     replica.on_acked(id(1), op(4));
     replica.on_acked(id(2), op(1));
-    assert_eq!(tick(&mut replica, 20 * MS), [(1, 0b1000), (2, 0b1000), (3, 0b1000), (4, 0b1000)], "progress");
+    assert_eq!(
+        tick(&mut replica, 20 * MS),
+        [(1, 0b1000), (2, 0b1000), (3, 0b1000), (4, 0b1000), (6, 0b1000)],
+        "progress"
+    );
     assert_eq!(
         tick(&mut replica, 40 * MS),
-        [(2, 0b0100), (3, 0b0100), (4, 0b0100), (5, 0b0110), (6, 0b0010)],
-        "the fourth member is silent and not due; the others get four batches each at most"
+        [(2, 0b0100), (3, 0b0100), (4, 0b0100), (5, 0b0110), (6, 0b0110)],
+        "the fourth member is silent and not due; the others get four batches each at most, and the newest"
     );
 }
 
@@ -63,14 +67,16 @@ fn a_silent_member_is_probed_ever_more_rarely() {
         introduce(&mut replica, at + (wait - 1) * MS, 1);
         assert_eq!(tick(&mut replica, at + (wait - 1) * MS), []);
         at += wait * MS;
-        assert_eq!(tick(&mut replica, at), [(1, 0b100), (2, 0b100)], "then a probe, after {wait} ms");
+        assert_eq!(
+            tick(&mut replica, at),
+            [(1, 0b100), (2, 0b100), (10, 0b100)],
+            "then a probe, after {wait} ms"
+        );
     }
-    // It answers: all the rest, after one base interval without progress.
+    // It answers, and gets the rest as soon as it reports the gap.
     replica.on_acked(id(2), op(2));
-    let due = at + 1000 * MS;
-    introduce(&mut replica, due, 1);
-    assert_eq!(tick(&mut replica, due), []);
-    assert_eq!(tick(&mut replica, due + 20 * MS).len(), 8);
+    let gap = PeerMessage::Nack { view: View(0), have: op(2), after: op(2), upto: op(9) };
+    assert_eq!(resends(&from(&mut replica, at, 2, gap)).len(), 7);
 }
 
 #[test]
@@ -88,7 +94,7 @@ fn progress_is_no_reason_to_resend() {
 
 #[test]
 fn who_asks_is_answered_at_once_but_not_twice_in_a_moment() {
-    let mut replica = with_prepared(3, 10, |config| (config.resend_batches, config.repair_ops) = (1, 3));
+    let mut replica = with_prepared(3, 10, |_| ());
     let mut need = |now: u64, have: u64, upto: u64, view: u64| {
         let question = PeerMessage::NeedPrepares { view: View(view), have: op(have), upto: op(upto) };
         replica.on_peer_message(now, id(2), life(2), question);
@@ -98,7 +104,7 @@ fn who_asks_is_answered_at_once_but_not_twice_in_a_moment() {
     assert_eq!(need(1, 2, 4, 0), [3, 4], "what was asked for");
     assert_eq!(need(2, 2, 6, 0), [5, 6], "what is on its way is not sent again");
     assert_eq!(need(3, 2, 6, 0), [0u64; 0]);
-    assert_eq!(need(2 * MS, 2, 10, 0), [3, 4, 5], "a chunk at most");
+    assert_eq!(need(2 * MS, 2, 5, 0), [3, 4, 5], "it was lost again");
     assert_eq!(need(4 * MS, 10, u64::MAX, 0), [0u64; 0], "there is no more");
     assert_eq!(need(4 * MS, 2, 4, 1), [0u64; 0], "another view");
 }
@@ -127,54 +133,41 @@ fn who_misses_much_gets_a_little_at_a_time_and_all_of_it_soon() {
     let mut leader = with_prepared(3, OPS, |_| ());
     let mut replica = following(3);
     replica.on_gap(0, op(0), op(OPS));
-    let (mut questions, mut now) = (0, 0);
-    loop {
-        let question = drain(&mut replica).into_iter().find_map(|action| match action {
-            Action::Send { to: ReplicaId(0), message: message @ PeerMessage::NeedPrepares { .. } } => {
-                Some(message)
+    let mut now = 0;
+    while replica.status().last_op < op(OPS) && now < 20 * MS {
+        let actions = match sent(&drain(&mut replica), 0).first() {
+            Some(&request) => from(&mut leader, now, 1, request.clone()),
+            None => {
+                now += 100_000;
+                leader.on_tick(now);
+                drain(&mut leader)
             }
-            _ => None,
-        });
-        let Some(question) = question else { break };
-        questions += 1;
-        leader.on_peer_message(now, id(1), life(1), question);
-        loop {
-            let before = replica.status().last_op;
-            for action in drain(&mut leader) {
-                if let Action::Resend { first, last, commit, payload, .. } = action {
-                    replica.on_logged(now, View(0), first, last, commit, &payload);
-                }
+        };
+        assert!(resends(&actions).len() <= 32, "{} at once", resends(&actions).len());
+        for action in actions {
+            if let Action::Resend { first, last, commit, payload, .. } = action
+                && first > replica.status().last_op
+            {
+                replica.on_logged(now, View(0), first, last, commit, &payload);
+                leader.on_acked(id(1), last);
             }
-            let got = replica.status().last_op.0 - before.0;
-            if got == 0 {
-                break;
-            }
-            assert!(got <= 32, "{got} at once");
-            now += 100_000;
-            leader.on_tick(now);
         }
     }
-    assert_eq!((replica.status().last_op, questions), (op(OPS), 4));
     assert!(now <= 4 * MS, "{now} ns");
 }
 
 #[test]
 fn who_is_far_behind_gets_two_ops_for_each_that_commits_meanwhile() {
     let mut leader = with_prepared(3, 1000, |config| config.repair_ops = 30);
-    let need = |leader: &mut Replica, now, commit, have| {
+    let mut portion = |now, commit, acked| {
         leader.on_quorum(now, op(commit));
-        resends(&from(
-            leader,
-            now,
-            2,
-            PeerMessage::NeedPrepares { view: View(0), have: op(have), upto: op(1000) },
-        ))
-        .len()
+        leader.on_acked(id(2), op(acked));
+        tick(&mut leader, now).len()
     };
-    assert_eq!(need(&mut leader, 0, 600, 0), 30);
+    assert_eq!(portion(MS, 800, 200), 32);
     // After a pause 48 ops commit at once: 96 are owed, and each portion is a sixteenth of what still is.
-    assert_eq!(need(&mut leader, MS, 648, 30), 6);
-    assert_eq!([1, 2, 4].map(|n| tick(&mut leader, MS + n * 100_000).len()), [0, 5, 5]);
-    assert_eq!(tick(&mut leader, 4 * MS).len(), 14, "nothing commits any more");
-    assert_eq!(need(&mut leader, 6 * MS, 906, 800), 30, "a near one may be needed any moment");
+    assert_eq!(portion(2 * MS, 848, 232), 6);
+    assert_eq!([1, 2, 4].map(|n| portion(2 * MS + n * 100_000, 848, 232)), [0, 5, 5]);
+    assert_eq!(portion(5 * MS, 848, 248), 32, "nothing commits any more");
+    assert_eq!(portion(6 * MS, 906, 800), 32, "a near one may be needed any moment");
 }

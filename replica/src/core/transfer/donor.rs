@@ -3,6 +3,7 @@
 //! A snapshot holds only committed ops, so it is valid for anybody. Another thread encodes it as fast as its reader reads. While
 //! clients write, the donor paces it.
 
+use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::num::NonZeroU64;
 use std::ops::Range;
@@ -10,14 +11,14 @@ use std::ops::Range;
 use bytes::Bytes;
 use electrode::types::{OpNumber, ReplicaId};
 
-use super::fetch::SNAPSHOT_WINDOW_BYTES;
+use super::fetch::BLOCK_BYTES;
 use crate::core::action::Action;
 use crate::core::context::{Context, NEVER};
 use crate::core::log::LogEntry;
 use crate::core::pace::{Meanwhile, PAUSE_NS, Pace};
 use crate::core::peers::Peers;
 use crate::core::service::Service;
-use crate::core::snapshot::SnapshotStream;
+use crate::core::snapshot::{RETAINED_BYTES, SnapshotStream};
 use crate::core::state::State;
 use crate::machine::StateMachine;
 use crate::wire::message::{COPY_HEADER_BYTES, CopyPart, GetCopy};
@@ -37,6 +38,8 @@ const POLL_NS: u64 = 1_000_000;
 const PORTION_CHUNKS: u64 = 4;
 /// A snapshot is sent this many times as fast as the log grows, because the retained log is limited to the snapshot's size.
 const AHEAD_OF_LOG: u64 = 3;
+/// Requests that may wait: twice what a reader has in flight.
+const PENDING_MAX: usize = (2 * RETAINED_BYTES / BLOCK_BYTES) as usize;
 /// Batches that are sampled to measure that growth.
 const SAMPLE_BATCHES: usize = 256;
 
@@ -60,8 +63,8 @@ struct OutgoingSnapshot {
     holds: OpNumber,
     /// `None` until the encoder has started.
     stream: Option<SnapshotStream>,
-    /// Bytes that are requested and not sent yet.
-    pending: Range<u64>,
+    /// Bytes that are requested and not sent yet, in ascending order and without overlap.
+    pending: VecDeque<Range<u64>>,
     send_at: u64,
     pace: Pace,
     requested_at: u64,
@@ -75,6 +78,18 @@ struct OutgoingSnapshot {
 impl OutgoingSnapshot {
     fn total_bytes(&self) -> Option<u64> {
         self.stream.as_ref().map(SnapshotStream::total_bytes)
+    }
+
+    /// Adds the block at `offset` to the pending bytes. Older requests that are out of its reach are obsolete.
+    fn request(&mut self, offset: u64) {
+        self.pending.retain(|block| block.start.abs_diff(offset) <= RETAINED_BYTES);
+        let at = self.pending.partition_point(|block| block.start <= offset);
+        let start = self.pending.range(..at).next_back().map_or(offset, |before| before.end.max(offset));
+        let limit = self.pending.get(at).map_or(self.total_bytes().unwrap_or(0), |after| after.start);
+        let block = start..limit.min(offset.saturating_add(BLOCK_BYTES));
+        if !block.is_empty() && self.can_send_from(start) && self.pending.len() < PENDING_MAX {
+            self.pending.insert(at, block);
+        }
     }
 
     fn is_encoded(&self) -> bool {
@@ -162,6 +177,15 @@ impl Donor {
         state.compact(state.applied(), limit.max(size(state_bytes_max)));
     }
 
+    /// A member that is catching up has reached `have`. If it got a snapshot, the log after that op stays reserved for it.
+    pub fn on_progress(&mut self, now: u64, member: ReplicaId, have: OpNumber) {
+        if let Some(out) =
+            self.snapshots.iter_mut().find(|out| out.reader == Reader::Member(member) && out.is_encoded())
+        {
+            (out.holds, out.requested_at) = (out.holds.max(have), now);
+        }
+    }
+
     /// Whether the log can give a member the ops after `have`. If not, the member is told to fetch a snapshot.
     pub fn has_log_after(
         &mut self,
@@ -171,11 +195,7 @@ impl Donor {
         to: ReplicaId,
         have: OpNumber,
     ) -> bool {
-        if let Some(out) =
-            self.snapshots.iter_mut().find(|out| out.reader == Reader::Member(to) && out.is_encoded())
-        {
-            (out.holds, out.requested_at) = (out.holds.max(have), ctx.now);
-        }
+        self.on_progress(ctx.now, to, have);
         let compacted = Some(state.log().first_op()).filter(|first| have.next() < *first);
         let Some(oldest) = compacted.or_else(|| peers.last_oversized(state, to, have, 1).map(OpNumber::next))
         else {
@@ -223,8 +243,7 @@ impl Donor {
                 if std::mem::replace(&mut out.offset, offset) != offset {
                     out.advanced_at = ctx.now;
                 }
-                out.pending =
-                    offset..out.total_bytes().unwrap_or(0).min(offset.saturating_add(SNAPSHOT_WINDOW_BYTES));
+                out.request(offset);
                 self.send_chunks(ctx, state, peers);
                 self.snapshots[index].needs_keepalive(ctx.now).then_some(self.snapshots[index].op)
             }
@@ -313,7 +332,7 @@ impl Donor {
             op,
             holds: op,
             stream: None,
-            pending: 0..0,
+            pending: VecDeque::new(),
             send_at: 0,
             pace: Pace::default(),
             requested_at: now,
@@ -328,7 +347,7 @@ impl Donor {
         let (now, view) = (ctx.now, state.view());
         for out in self.snapshots.iter_mut().filter(|out| !out.pending.is_empty() && now >= out.send_at) {
             let (Reader::Member(to), Some(stream)) = (out.reader, &mut out.stream) else { continue };
-            let (chunk_bytes, mut end, mut pause_ns) = (peers.chunk_bytes(to) as u64, out.pending.end, 0);
+            let (chunk_bytes, mut budget, mut pause_ns) = (peers.chunk_bytes(to) as u64, u64::MAX, 0);
             self.bytes_per_s = None;
             if let Some(Meanwhile { after, ns }) = out.pace.look(now, state.commit()) {
                 let sample = state.log().entries_from(after.next()).take(SAMPLE_BATCHES);
@@ -336,22 +355,25 @@ impl Donor {
                 let (least, wanted) = (PORTION_CHUNKS * chunk_bytes, AHEAD_OF_LOG * growth);
                 if self.device_paces {
                     let rate = |bytes: u64, ns: u64| bytes * 1_000_000_000 / ns.max(1);
-                    self.bytes_per_s = NonZeroU64::new(rate(least, PAUSE_NS).max(rate(wanted, ns)));
+                    let rate = rate(least, PAUSE_NS).max(rate(wanted, ns));
+                    self.bytes_per_s = NonZeroU64::new(rate);
+                    // The device's queue is short, so it gets one block at a time.
+                    (budget, pause_ns) = (BLOCK_BYTES, BLOCK_BYTES * 1_000_000_000 / rate);
                 } else {
-                    end = end.min(out.pending.start + least.max(wanted).next_multiple_of(chunk_bytes));
-                    pause_ns = PAUSE_NS;
+                    (budget, pause_ns) = (least.max(wanted), PAUSE_NS);
                 }
             }
-            while out.pending.start < end {
-                let (op, offset, total_bytes) = (out.op, out.pending.start, stream.total_bytes());
-                let Some(bytes) = stream.portion(offset, chunk_bytes.min(end - offset) as usize) else {
-                    if offset >= stream.begin() {
-                        out.advanced_at = now;
-                    }
-                    pause_ns = POLL_NS;
+            while let Some(block) = out.pending.front_mut().filter(|_| budget > 0) {
+                let (op, offset, total_bytes) = (out.op, block.start, stream.total_bytes());
+                let Some(bytes) = stream.portion(offset, chunk_bytes.min(block.end - offset) as usize) else {
+                    (out.advanced_at, pause_ns) = (now, POLL_NS);
                     break;
                 };
-                (out.pending.start, out.sent_at) = (offset + bytes.len() as u64, now);
+                (block.start, out.sent_at) = (offset + bytes.len() as u64, now);
+                budget = budget.saturating_sub(bytes.len() as u64);
+                if block.is_empty() {
+                    out.pending.pop_front();
+                }
                 ctx.send(to, PeerMessage::SnapshotChunk { view, op, total_bytes, offset, bytes });
             }
             out.send_at = now + pause_ns;

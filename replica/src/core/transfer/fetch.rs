@@ -1,27 +1,39 @@
 //! The receiving side of state transfer.
 //!
 //! Everything is staged until it is complete (U6), so votes describe the old log until then. If the donor's log starts too late, the
-//! receiver fetches a snapshot and then the batches after it.
+//! receiver fetches a snapshot and then the batches after it. It requests both in blocks, as many at a time as its congestion window
+//! allows.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use electrode::flow::{Limits, Requester};
 use electrode::types::{OpNumber, ReplicaId, View};
 
+use crate::core::config::WINDOW_BYTES_MAX;
 use crate::core::context::{Context, NEVER};
 use crate::core::log::LogEntry;
 use crate::core::news::News;
+use crate::core::snapshot::RETAINED_BYTES;
 use crate::core::status::Transfer;
 use crate::wire::peer::PeerMessage;
 
-/// Batches that may wait for earlier ones.
-const EARLY_MAX: usize = 1024;
-/// Snapshot bytes per request.
-pub(super) const SNAPSHOT_WINDOW_BYTES: u64 = 32 * 1024;
+/// Ops that may be requested beyond the first missing one.
+const AHEAD_OPS: u64 = 16 * 1024;
+/// Bytes per request. For snapshots, this is part of the wire protocol.
+pub(super) const BLOCK_BYTES: u64 = 32 * 1024;
 /// The most address space that a donor can make the receiver reserve.
 const RESERVED_BYTES_MAX: u64 = 64 << 30;
 /// The interval between progress events. A small snapshot arrives before the first.
 const REPORT_NS: u64 = 5_000_000_000;
+
+fn requester(ctx: &Context, start: u64) -> Requester {
+    let timeout = ctx.config.repair_retry_ns..=ctx.config.resend_max_ns;
+    Requester::new(
+        Limits::new(ctx.config.payload_bytes_max as u64, BLOCK_BYTES..=WINDOW_BYTES_MAX, timeout),
+        start,
+    )
+}
 
 /// A new log: the old one up to `keep`, or a snapshot, followed by `entries`.
 #[derive(Debug)]
@@ -40,9 +52,10 @@ pub struct Fetch {
     fetched: Fetched,
     early: BTreeMap<OpNumber, LogEntry>,
     download: Option<Download>,
-    requested: OpNumber,
-    retry_at: u64,
-    retry_ns: u64,
+    /// Op `n` takes the positions `n - 1 .. n`.
+    requester: Requester,
+    /// The ops that fill a block, estimated from the last batch.
+    block_ops: u64,
 }
 
 impl Fetch {
@@ -55,23 +68,28 @@ impl Fetch {
         upto: OpNumber,
         earlier: Option<Self>,
     ) -> Self {
-        let (fetched, early, download) =
-            match earlier.filter(|fetch| fetch.is_from(donor, view) && fetch.fetched.keep == keep) {
-                Some(earlier) => (earlier.fetched, earlier.early, earlier.download),
-                None => (Fetched { keep, snapshot: None, entries: Vec::new() }, BTreeMap::new(), None),
-            };
-        let mut fetch = Self {
-            donor,
-            view,
-            upto,
-            fetched,
-            early,
-            download,
-            requested: keep,
-            retry_at: NEVER,
-            retry_ns: 0,
+        let mut fetch = match earlier.filter(|fetch| fetch.is_from(donor, view) && fetch.fetched.keep == keep)
+        {
+            Some(earlier) => Self {
+                upto,
+                requester: requester(ctx, earlier.have().0),
+                download: earlier
+                    .download
+                    .map(|old| Download { requester: requester(ctx, old.requester.received()), ..old }),
+                ..earlier
+            },
+            None => Self {
+                donor,
+                view,
+                upto,
+                fetched: Fetched { keep, snapshot: None, entries: Vec::new() },
+                early: BTreeMap::new(),
+                download: None,
+                requester: requester(ctx, keep.0),
+                block_ops: ctx.config.repair_ops,
+            },
         };
-        fetch.on_progress(ctx, true);
+        fetch.request(ctx);
         fetch
     }
 
@@ -98,43 +116,37 @@ impl Fetch {
     }
 
     pub fn deadline(&self) -> u64 {
-        self.retry_at
+        self.download.as_ref().map_or(self.requester.deadline().unwrap_or(NEVER), Download::deadline)
     }
 
-    /// Requests the next portion, or repeats the last request with backoff.
+    /// Sends the requests that are due.
     pub fn request(&mut self, ctx: &mut Context) {
-        self.retry_ns = (self.retry_ns * 2).max(ctx.config.repair_retry_ns).min(ctx.config.resend_max_ns);
-        self.retry_at = ctx.now + self.retry_ns;
         if let Some(download) = &mut self.download {
             return download.request(ctx, self.donor);
         }
-        self.requested = self.upto.min(OpNumber(self.have().0 + ctx.config.repair_ops));
-        ctx.send(
-            self.donor,
-            PeerMessage::GetState { view: self.view, after: self.have(), upto: self.requested },
-        );
-    }
-
-    fn on_progress(&mut self, ctx: &mut Context, needs_request: bool) -> bool {
-        self.retry_ns = 0;
-        if needs_request && !self.is_done() {
-            self.request(ctx);
+        let end = self.upto.0.min(self.have().0 + AHEAD_OPS);
+        while let Some(ops) = self.requester.next_request(ctx.now, end, self.block_ops, BLOCK_BYTES as u32) {
+            let (after, upto) = (OpNumber(ops.start), OpNumber(ops.end));
+            ctx.send(self.donor, PeerMessage::GetState { view: self.view, after, upto });
         }
-        true
     }
 
     pub fn on_batch(&mut self, ctx: &mut Context, entry: LogEntry) -> bool {
         let before = self.have();
-        if self.download.is_some() || entry.first <= before || self.early.len() >= EARLY_MAX {
+        if self.download.is_some() || entry.first <= before || entry.first.0 > before.0 + AHEAD_OPS {
             return false;
         }
+        let ops = entry.first.0 - 1..entry.last.0;
+        let block_ops = (BLOCK_BYTES / entry.payload.len().max(1) as u64).saturating_mul(ops.end - ops.start);
+        self.block_ops = block_ops.clamp(1, ctx.config.repair_ops);
         self.early.insert(entry.first, entry);
         while let Some(entry) = self.early.remove(&self.have().next()) {
             self.fetched.entries.push(entry);
         }
         let have = self.have();
-        self.early.retain(|first, _| *first > have);
-        have > before && self.on_progress(ctx, have >= self.requested)
+        self.requester.on_received(ctx.now, if have > before { 0..have.0 } else { ops });
+        self.request(ctx);
+        have > before
     }
 
     /// The donor's log starts at `oldest`.
@@ -142,14 +154,15 @@ impl Fetch {
         if self.download.is_some() || oldest <= self.have().next() {
             return false;
         }
-        self.download = Some(Download::new(ctx.now));
-        self.on_progress(ctx, true)
+        self.download = Some(Download::new(ctx));
+        self.request(ctx);
+        true
     }
 
     pub fn on_chunk(&mut self, ctx: &mut Context, chunk: &Chunk) -> bool {
         match self.download.as_mut().and_then(|download| download.on_chunk(ctx, chunk)) {
-            None => false,
-            Some(ChunkResult::Partial { needs_request }) => self.on_progress(ctx, needs_request),
+            None => return false,
+            Some(ChunkResult::Partial) => {}
             Some(ChunkResult::Complete(bytes)) => {
                 self.download = None;
                 if chunk.op > self.have() {
@@ -157,9 +170,11 @@ impl Fetch {
                     self.early.clear();
                     self.fetched.snapshot = Some((chunk.op, bytes));
                 }
-                self.on_progress(ctx, true)
+                self.requester = requester(ctx, self.have().0);
             }
         }
+        self.request(ctx);
+        true
     }
 }
 
@@ -173,48 +188,59 @@ pub struct Chunk {
 
 #[derive(Debug)]
 pub enum ChunkResult {
-    Partial { needs_request: bool },
+    Partial,
     Complete(Bytes),
 }
 
 /// An incoming snapshot. Its op and length are 0 until the donor reports them.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Download {
     op: OpNumber,
     bytes: Vec<u8>,
     total_bytes: u64,
-    requested: u64,
+    requester: Requester,
     report_at: u64,
 }
 
 impl Download {
-    pub fn new(now: u64) -> Self {
-        Self { report_at: now + REPORT_NS, ..Self::default() }
+    pub fn new(ctx: &Context) -> Self {
+        let (requester, report_at) = (requester(ctx, 0), ctx.now + REPORT_NS);
+        Self { op: OpNumber(0), bytes: Vec::new(), total_bytes: 0, requester, report_at }
     }
 
     pub fn status(&self) -> Option<Transfer> {
         (self.total_bytes > 0)
-            .then_some(Transfer { bytes: self.bytes.len() as u64, of_bytes: self.total_bytes })
+            .then_some(Transfer { bytes: self.requester.received(), of_bytes: self.total_bytes })
     }
 
+    pub fn deadline(&self) -> u64 {
+        self.requester.deadline().unwrap_or(NEVER)
+    }
+
+    /// Sends the requests that are due. They stay close enough together for the donor to repeat the oldest block.
     pub fn request(&mut self, ctx: &mut Context, donor: ReplicaId) {
-        let offset = self.bytes.len() as u64;
-        self.requested = offset + SNAPSHOT_WINDOW_BYTES;
-        ctx.send(donor, PeerMessage::GetSnapshot { op: self.op, offset });
+        let reach = self.requester.received() / BLOCK_BYTES * BLOCK_BYTES + RETAINED_BYTES - BLOCK_BYTES;
+        let end = self.total_bytes.clamp(BLOCK_BYTES, reach);
+        while let Some(block) = self.requester.next_request(ctx.now, end, BLOCK_BYTES, BLOCK_BYTES as u32) {
+            ctx.send(donor, PeerMessage::GetSnapshot { op: self.op, offset: block.start });
+        }
     }
 
     /// Returns `None` if the chunk is of no use.
     pub fn on_chunk(&mut self, ctx: &mut Context, chunk: &Chunk) -> Option<ChunkResult> {
         if chunk.op > self.op && chunk.offset == 0 {
-            // The donor has a newer snapshot.
-            (self.op, self.bytes, self.total_bytes, self.requested) =
-                (chunk.op, Vec::new(), 0, SNAPSHOT_WINDOW_BYTES);
+            // The donor has a newer snapshot, and answers any request with its first block.
+            *self = Self { op: chunk.op, report_at: self.report_at, ..Self::new(ctx) };
+            self.requester.next_request(ctx.now, BLOCK_BYTES, BLOCK_BYTES, BLOCK_BYTES as u32);
+            self.requester.on_keepalive(ctx.now);
         }
         if chunk.op == self.op && chunk.total_bytes == 0 {
             // The donor is still encoding.
-            return Some(ChunkResult::Partial { needs_request: false });
+            self.requester.on_keepalive(ctx.now);
+            return Some(ChunkResult::Partial);
         }
-        if chunk.op != self.op || chunk.offset != self.bytes.len() as u64 || chunk.bytes.is_empty() {
+        let end = chunk.offset.checked_add(chunk.bytes.len() as u64)?;
+        if chunk.op != self.op || !self.requester.on_received(ctx.now, chunk.offset..end) {
             return None;
         }
         if self.bytes.is_empty() {
@@ -222,8 +248,9 @@ impl Download {
             let _ = self.bytes.try_reserve_exact(chunk.total_bytes.min(RESERVED_BYTES_MAX) as usize);
         }
         self.total_bytes = chunk.total_bytes;
-        self.bytes.extend_from_slice(&chunk.bytes);
-        let bytes = self.bytes.len() as u64;
+        self.bytes.resize(self.bytes.len().max(end as usize), 0);
+        self.bytes[chunk.offset as usize..end as usize].copy_from_slice(&chunk.bytes);
+        let bytes = self.requester.received();
         if bytes >= self.total_bytes {
             return Some(ChunkResult::Complete(std::mem::take(&mut self.bytes).into()));
         }
@@ -231,6 +258,6 @@ impl Download {
             self.report_at = ctx.now + REPORT_NS;
             ctx.report(News::Fetches { bytes, of_bytes: self.total_bytes });
         }
-        Some(ChunkResult::Partial { needs_request: bytes >= self.requested })
+        Some(ChunkResult::Partial)
     }
 }

@@ -1,7 +1,7 @@
 //! What the replica wants done, carried out in order.
 
 use electrode::Round;
-use electrode::types::{OpNumber, ReplicaId, ReplicaSet};
+use electrode::types::OpNumber;
 
 use super::diagnostics::report;
 use super::persistence::EventSink;
@@ -10,9 +10,6 @@ use crate::core::plant::Plant;
 use crate::core::{Action, GateRole};
 use crate::machine::StateMachine;
 use crate::wire::codec;
-
-/// Who lacks more than so many answers to his questions for the log is far behind.
-const FAR_REPAIRS: u64 = 4;
 
 impl<M: StateMachine> Driver<M> {
     /// A round of this replica's log: one tag for all, for its acks are cumulative (F9).
@@ -33,23 +30,6 @@ impl<M: StateMachine> Driver<M> {
         }
     }
 
-    /// Who gets a new Prepare. One that fetches the state, and is far behind, would be woken for each and could use none: it gets one now
-    /// and then, by which it hears its leader.
-    fn targets(&mut self, commit: OpNumber) -> ReplicaSet {
-        let config = self.replica.config();
-        if self.timer.start_ns >= self.to_all_at {
-            self.to_all_at = self.timer.start_ns + config.heartbeat_ns / 10;
-            return self.peers;
-        }
-        let is_far = |(member, holds): &(ReplicaId, OpNumber)| {
-            self.endpoint.acked(*member).max(*holds).0 + FAR_REPAIRS * config.repair_ops < commit.0
-        };
-        self.replica
-            .fetchers()
-            .filter(is_far)
-            .fold(self.peers, |targets, (member, _)| targets.without(member))
-    }
-
     pub(super) fn act(&mut self) -> Result<(), DriverError> {
         loop {
             // Requests first: those that come together share a batch.
@@ -68,7 +48,8 @@ impl<M: StateMachine> Driver<M> {
             }
             match action {
                 Action::Prepare { first, last, commit, payload } => {
-                    let round = Round { targets: self.targets(commit), ..self.round(first, last, commit) };
+                    let targets = self.replica.prepare_targets(last).intersection(self.peers);
+                    let round = Round { targets, ..self.round(first, last, commit) };
                     self.endpoint.elec_broadcast(&round, &payload)?;
                     self.broadcast.push(last);
                 }

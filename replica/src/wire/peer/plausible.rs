@@ -17,6 +17,7 @@ impl PeerMessage {
     pub(crate) fn view(&self) -> Option<View> {
         match self {
             Self::NeedPrepares { view, .. }
+            | Self::Nack { view, .. }
             | Self::Stable { view, .. }
             | Self::Suspect { view }
             | Self::StartViewChange { view }
@@ -66,6 +67,7 @@ impl PeerMessage {
             | Self::Recovery { view, .. } => views(view),
             Self::NeedPrepares { view, have: one, upto: other }
             | Self::GetState { view, after: one, upto: other } => views(view) && ops(one) && ops(other),
+            Self::Nack { view, have, after, upto } => views(view) && ops(have) && ops(after) && ops(upto),
             Self::Stable { view, op } | Self::StateGone { view, oldest: op } => views(view) && ops(op),
             Self::DoViewChange { view, vote } | Self::DoViewChangeAmong { view, vote, .. } => {
                 views(view) && views(&vote.last_normal_view) && ops(&vote.last_op) && ops(&vote.commit)
@@ -95,6 +97,7 @@ mod tests {
             let start = ViewStart { origin: view, length: op, last_op: op, commit: op };
             [
                 PeerMessage::NeedPrepares { view, have: op, upto: op },
+                PeerMessage::Nack { view, have: op, after: op, upto: op },
                 PeerMessage::Stable { view, op },
                 PeerMessage::DoViewChange {
                     view,

@@ -21,6 +21,7 @@ impl PeerMessage {
             | Self::NotNormal { .. }
             | Self::LogReport { .. }
             | Self::NeedPrepares { .. }
+            | Self::Nack { .. }
             | Self::GetState { .. }
             | Self::GetSnapshot { .. }
             | Self::AskFingerprint { .. }
