@@ -45,6 +45,8 @@ const ID: ReplicaId = ReplicaId(2);
 const HASH: u64 = 0x0123_4567_89ab_cdef;
 /// Small, so that segments end often.
 const SEGMENT_BYTES_MAX: u64 = 600;
+/// Fills the preallocated end of a segment.
+const PADDING: u8 = 0xe7;
 const SEAL: u8 = 1;
 const BOOTSTRAP: u8 = 2;
 
@@ -90,6 +92,7 @@ fn seeds() -> Vec<Vec<u8>> {
 fn ends(directory: Directory) -> impl Iterator<Item = Directory> {
     let mut torn = directory;
     let (_, segment) = torn.iter_mut().rfind(|(name, _)| name.starts_with("wal-")).expect("a segment");
+    while segment.pop_if(|byte| *byte == PADDING).is_some() {}
     segment.truncate(segment.len() - 3);
     let mut last_life = torn.clone();
     let state = last_life.get_mut(STATE_FILE).expect("a state");

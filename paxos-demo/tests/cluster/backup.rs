@@ -131,7 +131,7 @@ fn what_one_disk_holds_is_rescued() {
     {
         let mut bytes = std::fs::read(entry.path()).unwrap();
         if entry.file_name().to_string_lossy().starts_with("wal-") {
-            let half = bytes.len() / 2;
+            let half = crate::storage::unpadded(&bytes).len() / 2;
             bytes[half..half + 64].fill(0xff);
         }
         std::fs::write(damaged.join(entry.file_name()), bytes).unwrap();

@@ -64,6 +64,11 @@ fn say(line: std::fmt::Arguments) {
     writeln!(std::io::stdout(), "{line}").expect("the parent listens");
 }
 
+/// A WAL segment without its preallocated padding.
+pub fn unpadded(segment: &[u8]) -> &[u8] {
+    &segment[..segment.iter().rposition(|byte| *byte != 0xe7).map_or(0, |last| last + 1)]
+}
+
 #[test]
 #[ignore = "the child of what_was_said_to_be_on_disk_survives_a_kill"]
 fn child_appends_until_it_is_killed() {

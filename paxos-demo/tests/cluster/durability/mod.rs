@@ -10,6 +10,7 @@ use paxos_demo::config::Durability::{self, Disk, Memory, Process};
 
 use self::site::{ALL, LOSS_WINDOW, Site};
 use crate::common::{PATIENCE, loopback, privileged, run, start, stderr, wait_for};
+use crate::storage::unpadded;
 
 const SEGMENT: &str = "wal-000000000001";
 
@@ -126,8 +127,9 @@ fn truncate_one_of_two_copies(site: &mut Site) {
     site.kill(&[2]);
     site.write(100);
     site.kill(&[0, 1]);
-    let log = fs::File::options().write(true).open(site.data(1).join(SEGMENT)).unwrap();
-    log.set_len(log.metadata().unwrap().len() / 2).unwrap();
+    let path = site.data(1).join(SEGMENT);
+    let half = unpadded(&fs::read(&path).unwrap()).len() / 2;
+    fs::File::options().write(true).open(path).unwrap().set_len(half as u64).unwrap();
     site.start(&[1, 2], &[]);
     site.await_log(1, "the group waits for replicas {0}");
 }
@@ -158,7 +160,7 @@ fn the_operator_can_resume_without_a_member_whose_log_then_stays_unchanged() {
         let log = fs::read(site.data(0).join(SEGMENT)).unwrap();
         site.start(ALL, &[]);
         site.await_log(0, "the group was recovered without this replica");
-        assert_eq!(fs::read(site.data(0).join(SEGMENT)).unwrap(), log);
+        assert_eq!(unpadded(&fs::read(site.data(0).join(SEGMENT)).unwrap()), unpadded(&log));
         site.replace(&[0]);
         site.check();
     }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use electrode::types::{OpNumber, View};
 
+use super::appender::Appender;
 use super::ledger::{Ledger, Span};
 use super::record::{self, Install};
 use super::replay::Replayed;
@@ -15,11 +16,8 @@ use super::snapshot_file::{self, SnapshotRef};
 use super::watermark::Position;
 use super::{Numbers, Options, Owner, Placed};
 use crate::core::log::LogEntry;
-use crate::storage::files::{FileWriter, Files, Unsynced, write_whole};
+use crate::storage::files::{Files, Unsynced, write_whole};
 use crate::storage::{Durability, Progress, StorageError};
-
-/// Gathered bytes that are written before the group is complete.
-const BUFFER_BYTES: usize = 1 << 20;
 
 pub(super) struct Journal {
     files: Arc<dyn Files>,
@@ -29,12 +27,8 @@ pub(super) struct Journal {
     /// Numbers of all segments, in a row; the last one is written to.
     segments: VecDeque<u64>,
     options: Options,
-    file: Box<dyn FileWriter>,
+    appender: Appender,
     salt: u32,
-    /// Length of the file, and how much of it is committed.
-    written: u64,
-    synced: u64,
-    buffer: Vec<u8>,
     /// The snapshot, and the segment whose record refers to it.
     snapshot: Option<(SnapshotRef, u64)>,
     /// Snapshot files that the next sync makes superfluous.
@@ -74,11 +68,8 @@ impl Journal {
             ledger: placed,
             segments,
             options,
-            file,
+            appender: Appender::new(file, &last.bytes[..last.good], options),
             salt: last.salt,
-            written: last.good as u64,
-            synced: last.good as u64,
-            buffer: Vec::new(),
             snapshot,
             replaced: Vec::new(),
             garbage: Vec::new(),
@@ -102,8 +93,7 @@ impl Journal {
 
     pub(super) fn append(&mut self, entry: &LogEntry) -> Result<(), StorageError> {
         self.ledger.append(Placed::new(entry, self.current()))?;
-        record::put_entry(&mut self.buffer, self.salt, self.synced, entry, false);
-        self.write_if_large()
+        self.put(|to, salt, synced| record::put_entry(to, salt, synced, entry, false))
     }
 
     /// See [`crate::storage::Storage::install`]; durable after the next sync. The records form one unit: a
@@ -130,10 +120,9 @@ impl Journal {
             })
             .transpose()?;
         let install = Install { view, keep, snapshot, entries: entries().count() as u64 };
-        record::put_install(&mut self.buffer, self.salt, self.synced, &install);
+        self.put(|to, salt, synced| record::put_install(to, salt, synced, &install))?;
         for entry in entries() {
-            record::put_entry(&mut self.buffer, self.salt, self.synced, entry, true);
-            self.write_if_large()?;
+            self.put(|to, salt, synced| record::put_entry(to, salt, synced, entry, true))?;
         }
         if let Some(snapshot) = snapshot {
             self.refer_to(snapshot);
@@ -150,23 +139,19 @@ impl Journal {
             return Ok(());
         }
         self.ledger.snapshot(snapshot.op);
-        record::put_snapshot(&mut self.buffer, self.salt, self.synced, snapshot);
+        self.put(|to, salt, synced| record::put_snapshot(to, salt, synced, snapshot))?;
         self.refer_to(snapshot);
         Ok(())
     }
 
     /// Ends a group. It is on disk when this returns, or with durability `process` in the page cache.
     pub(super) fn commit(&mut self) -> Result<Progress, StorageError> {
-        self.write_buffer()?;
-        if self.synced < self.written {
-            if self.options.mode == Durability::Disk {
-                self.file.sync().map_err(|e| self.failed("syncing")(e))?;
-            }
-            self.synced = self.written;
+        self.appender.write().map_err(|e| self.failed("writing")(e))?;
+        if self.appender.commit().map_err(|e| self.failed("syncing")(e))? {
             self.find_obsolete();
             self.garbage.append(&mut self.replaced);
         }
-        if self.written >= self.options.segment_bytes_max {
+        if self.appender.committed() >= self.options.segment_bytes_max {
             self.begin_segment()?;
         }
         Ok(self.progress())
@@ -174,7 +159,7 @@ impl Journal {
 
     /// Where the last group ends.
     pub(super) fn end(&self) -> Position {
-        Position { segment: self.current(), bytes: self.synced }
+        Position { segment: self.current(), bytes: self.appender.committed() }
     }
 
     fn current(&self) -> u64 {
@@ -191,19 +176,10 @@ impl Journal {
         }
     }
 
-    fn write_if_large(&mut self) -> Result<(), StorageError> {
-        if self.buffer.len() < BUFFER_BYTES { Ok(()) } else { self.write_buffer() }
-    }
-
-    fn write_buffer(&mut self) -> Result<(), StorageError> {
-        if self.buffer.is_empty() {
-            return Ok(());
-        }
-        self.file.write(&self.buffer).map_err(|e| self.failed("writing")(e))?;
-        self.written += self.buffer.len() as u64;
-        self.buffer.clear();
-        self.buffer.shrink_to(2 * BUFFER_BYTES);
-        Ok(())
+    /// Adds a record. `encode` gets the buffer, the segment's salt and its synced length.
+    fn put(&mut self, encode: impl FnOnce(&mut Vec<u8>, u32, u64)) -> Result<(), StorageError> {
+        let (salt, synced) = (self.salt, self.appender.committed());
+        self.appender.push(|to| encode(to, salt, synced)).map_err(|e| self.failed("writing")(e))
     }
 
     fn begin_segment(&mut self) -> Result<(), StorageError> {
@@ -212,10 +188,8 @@ impl Journal {
         let header = segment::header(self.owner, number, salt, self.ledger.end());
         let unsynced = Unsynced(Arc::clone(&self.files));
         let files: &dyn Files = if self.options.mode == Durability::Disk { &*self.files } else { &unsynced };
-        self.file = write_whole(files, &segment::name(number), &[&header])?;
+        self.appender.switch_to(write_whole(files, &segment::name(number), &[&header])?, &header);
         self.salt = salt;
-        self.written = header.len() as u64;
-        self.synced = self.written;
         self.segments.push_back(number);
         Ok(())
     }

@@ -14,11 +14,14 @@
 //!
 //! # The log is a list of changes
 //!
-//! A segment is never written to anywhere but at its end. A record is a batch, a note that a snapshot of this log
+//! Records are only appended, and never change. A record is a batch, a note that a snapshot of this log
 //! is on disk, or an *installation*: how many ops to keep, the snapshot that goes with it, and the batches that
 //! follow. An installation counts only with all its records, so there is no moment between the old log and the
 //! new one (U6, P7), and its snapshot file, which was written before, has no effect without them. Segments are
 //! deleted from the oldest on, once a snapshot covers what they hold.
+//!
+//! With durability `disk`, the last segment is preallocated: padding follows its records, and later records overwrite it. Versions
+//! 0.1.0 and 0.1.1 cut the padding off as a torn tail.
 //!
 //! # What a crash may leave
 //!
@@ -34,6 +37,7 @@
 //! written anything. The storage returns that error for ever; the replica stops. For the same reason the
 //! last segment is written anew at the next start: what a read shows need not be on disk.
 
+mod appender;
 mod handle;
 mod journal;
 mod ledger;

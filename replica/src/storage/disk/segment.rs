@@ -1,4 +1,4 @@
-//! One file of the log: a header, then records.
+//! One file of the log: a header, then records. The last segment may end in padding.
 //!
 //! A segment appears under its name with its header synced, and the one before it is synced whole by then. So
 //! only the end of the last segment can be torn, and only in what was written since the last sync.
@@ -15,6 +15,8 @@ use crate::storage::files::Files;
 
 const MAGIC: [u8; 8] = *b"elecwal\n";
 const VERSION: u32 = 1;
+/// Fills preallocated space. Lost or erased blocks read as 0x00 or 0xff, and must not look like a clean end of the log.
+pub(super) const PADDING: u8 = 0xe7;
 
 #[repr(C)]
 #[derive(Copy, Clone, FromBytes, IntoBytes, Immutable, KnownLayout, Unaligned)]
@@ -78,7 +80,7 @@ pub(super) struct Scan {
     pub(super) bytes: Bytes,
     /// Records and where they begin.
     pub(super) records: Vec<(usize, Record)>,
-    /// Bytes that are good; less than all only if the end is torn.
+    /// Where the valid records end. Padding or a torn tail may follow.
     pub(super) good: usize,
     /// What is wrong behind them.
     pub(super) torn: Option<&'static str>,
@@ -126,7 +128,8 @@ pub(super) fn scan(files: &dyn Files, owner: Owner, number: u64, end_at: End) ->
                 at = next;
             }
             Err(reason) => {
-                torn = Some(reason);
+                let is_padding = end_at != End::Whole && bytes[at..].iter().all(|byte| *byte == PADDING);
+                torn = (!is_padding).then_some(reason);
                 break;
             }
         }

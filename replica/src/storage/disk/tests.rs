@@ -7,6 +7,7 @@ mod damage;
 mod faults;
 mod model;
 mod power;
+mod preallocation;
 
 use electrode::types::{OpNumber, View};
 

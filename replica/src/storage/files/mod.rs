@@ -23,6 +23,9 @@ pub const UNFINISHED: &str = ".new";
 /// the syncs of the log for seconds.
 const SYNC_EVERY_BYTES: usize = 8 << 20;
 
+/// Direct I/O needs this alignment of the offset, length and memory address.
+pub(crate) const BLOCK_BYTES: usize = 4096;
+
 /// One directory.
 pub trait Files: Send + Sync {
     /// Names of all regular files.
@@ -62,6 +65,14 @@ pub trait FileWriter: Send {
     /// Replaces the first bytes of the file, at most one sector. The default does nothing, so the watermark advances only at a start.
     fn overwrite(&mut self, _bytes: &[u8]) -> io::Result<()> {
         Ok(())
+    }
+    /// Whether [`Self::write_at`] is implemented. Without it the storage only appends, which is slower.
+    fn supports_write_at(&self) -> bool {
+        false
+    }
+    /// Writes all of `bytes` at `offset`, which is at most the file's length. Only syncs and further calls of this method may follow.
+    fn write_at(&mut self, _offset: u64, _bytes: &[u8]) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
     }
 }
 

@@ -5,9 +5,9 @@ use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{FlockOperation, flock};
+use rustix::fs::{FlockOperation, OFlags, fcntl_setfl, flock};
 
-use super::{FileWriter, Files};
+use super::{BLOCK_BYTES, FileWriter, Files};
 use crate::storage::StorageError;
 
 /// A directory that belongs to this process.
@@ -95,7 +95,11 @@ impl Files for RealFiles {
     }
 
     fn create(&self, name: &str) -> io::Result<Box<dyn FileWriter>> {
-        Ok(Box::new(RealWriter(File::create(self.writable(name)?)?)))
+        Ok(Box::new(RealWriter {
+            file: File::create(self.writable(name)?)?,
+            is_direct: false,
+            refuses_direct: false,
+        }))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -123,19 +127,66 @@ impl Files for RealFiles {
     }
 }
 
-struct RealWriter(File);
+struct RealWriter {
+    file: File,
+    /// `O_DIRECT` is set.
+    is_direct: bool,
+    /// The file system has no direct I/O, or needs a larger alignment.
+    refuses_direct: bool,
+}
+
+impl RealWriter {
+    /// The file, with `O_DIRECT` set or cleared.
+    fn with_direct(&mut self, direct: bool) -> io::Result<&File> {
+        if self.is_direct != direct {
+            fcntl_setfl(&self.file, if direct { OFlags::DIRECT } else { OFlags::empty() })?;
+            self.is_direct = direct;
+        }
+        Ok(&self.file)
+    }
+
+    /// Writes the aligned blocks at the start of `bytes` with direct I/O, if possible. Returns how many bytes it wrote.
+    fn write_direct(&mut self, offset: u64, bytes: &[u8]) -> io::Result<usize> {
+        let blocks = &bytes[..bytes.len() - bytes.len() % BLOCK_BYTES];
+        let is_aligned =
+            offset.is_multiple_of(BLOCK_BYTES as u64) && bytes.as_ptr().addr().is_multiple_of(BLOCK_BYTES);
+        if self.refuses_direct || !is_aligned || blocks.is_empty() {
+            return Ok(0);
+        }
+        match self.with_direct(true).and_then(|file| file.write_all_at(blocks, offset)) {
+            // EINVAL rejects the request before any I/O, so the buffered write is not a retry in the sense of D5.
+            Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
+                self.refuses_direct = true;
+                Ok(0)
+            }
+            written => written.map(|()| blocks.len()),
+        }
+    }
+}
 
 impl FileWriter for RealWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.0.write_all(bytes)
+        self.file.write_all(bytes)
     }
 
     fn overwrite(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.0.write_all_at(bytes, 0)
+        self.write_at(0, bytes)
+    }
+
+    fn supports_write_at(&self) -> bool {
+        true
+    }
+
+    fn write_at(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
+        let written = self.write_direct(offset, bytes)?;
+        if written < bytes.len() {
+            self.with_direct(false)?.write_all_at(&bytes[written..], offset + written as u64)?;
+        }
+        Ok(())
     }
 
     fn sync(&mut self) -> io::Result<()> {
-        self.0.sync_data()
+        self.file.sync_data()
     }
 }
 

@@ -59,8 +59,10 @@ struct Inode {
     synced: usize,
     /// Covered by an fsync that failed: never written.
     holes: Vec<Range<usize>>,
-    /// The first bytes before each overwrite since the last fsync. A power loss may bring back any of them.
-    overwritten: Vec<Vec<u8>>,
+    /// The earlier contents of each sector that was overwritten since the last fsync, by offset. A power loss may bring back any of them.
+    overwritten: BTreeMap<usize, Vec<Vec<u8>>>,
+    /// The same for sectors whose fsync failed. Later fsyncs do not write them.
+    stale: BTreeMap<usize, Vec<Vec<u8>>>,
 }
 
 /// One change of the directory: applied whole or not at all.
@@ -150,11 +152,29 @@ impl SimFiles {
 }
 
 impl Inode {
-    /// Of the bytes that are not synced a prefix remains, in which sectors may be missing.
+    fn write_at(&mut self, offset: usize, bytes: &[u8]) {
+        let length = self.bytes.len();
+        let (inside, beyond) = bytes.split_at(bytes.len().min(length - offset));
+        if !inside.is_empty() {
+            for at in (offset - offset % SECTOR_BYTES..offset + inside.len()).step_by(SECTOR_BYTES) {
+                let versions = self.overwritten.entry(at).or_default();
+                versions.extend(self.stale.remove(&at).unwrap_or_default());
+                versions.push(self.bytes[at..length.min(at + SECTOR_BYTES)].to_vec());
+            }
+        }
+        self.bytes[offset..offset + inside.len()].copy_from_slice(inside);
+        self.bytes.extend_from_slice(beyond);
+    }
+
+    /// Overwritten sectors revert independently. Of the unsynced appends a prefix remains, in which sectors may be missing.
     fn lose_power(&mut self, rng: &mut Rng) {
-        let versions = std::mem::take(&mut self.overwritten);
-        if let Some(old) = versions.get(rng.usize(..=versions.len())) {
-            self.bytes[..old.len()].copy_from_slice(old);
+        for (at, versions) in std::mem::take(&mut self.overwritten) {
+            if let Some(old) = versions.get(rng.usize(..=versions.len())) {
+                self.bytes[at..at + old.len()].copy_from_slice(old);
+            }
+        }
+        for (at, versions) in std::mem::take(&mut self.stale) {
+            self.bytes[at..at + versions[0].len()].copy_from_slice(&versions[0]);
         }
         let kept = rng.usize(self.synced..=self.bytes.len());
         self.bytes.truncate(kept);
@@ -182,6 +202,7 @@ impl Inode {
 
     /// The kernel reports the error once, and holds the bytes for written.
     fn fail_to_sync(&mut self) {
+        self.stale.append(&mut self.overwritten);
         self.holes.push(self.synced..self.bytes.len());
         self.synced = self.bytes.len();
     }
@@ -300,6 +321,15 @@ struct SimWriter {
 
 impl FileWriter for SimWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
+        let end = self.files.disk().inodes[self.inode].bytes.len();
+        self.write_at(end as u64, bytes)
+    }
+
+    fn supports_write_at(&self) -> bool {
+        true
+    }
+
+    fn write_at(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let disk = &mut *self.files.disk();
         if self.life != disk.life {
             return Err(io::Error::other("the process has died"));
@@ -311,7 +341,7 @@ impl FileWriter for SimWriter {
             // Half of it may have been written.
             Verdict::Fails(e) => (bytes.len() / 2, Err(e)),
         };
-        disk.inodes[self.inode].bytes.extend_from_slice(&bytes[..written]);
+        disk.inodes[self.inode].write_at(offset as usize, &bytes[..written]);
         result
     }
 
@@ -323,10 +353,7 @@ impl FileWriter for SimWriter {
         if let Verdict::Fails(error) = disk.operation(true) {
             return Err(error);
         }
-        let inode = &mut disk.inodes[self.inode];
-        let front = inode.bytes.get_mut(..bytes.len()).ok_or(io::ErrorKind::InvalidInput)?;
-        inode.overwritten.push(front.to_vec());
-        front.copy_from_slice(bytes);
+        disk.inodes[self.inode].write_at(0, bytes);
         Ok(())
     }
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use electrode::types::{OpNumber, View};
 use proptest::prelude::*;
 
-use super::model::{HASH, ID, batch, open, state_at};
+use super::model::{HASH, ID, batch, open, state_at, unpadded};
 use crate::core::LogState;
 use crate::core::log::LogEntry;
 use crate::storage::Durability;
@@ -48,7 +48,7 @@ fn example() -> (Directory, Vec<LogEntry>, usize) {
     }
     while stepper.keep_house() || stepper.write() {}
     let segments = || contents(&files).into_iter().filter(|(name, _)| name.starts_with("wal-"));
-    let before: Vec<_> = segments().map(|(_, bytes)| bytes.len()).collect();
+    let before: Vec<_> = segments().map(|(_, bytes)| unpadded(&bytes).len()).collect();
     assert!(before.len() >= 3, "{before:?}");
     for op in 21..=22 {
         log.push(batch(op, op, 1));
@@ -82,7 +82,10 @@ fn every_damaged_bit_is_refused_but_in_the_last_group() {
         for at in 0..bytes.len() {
             let mut bad = good.clone();
             bad.get_mut(name).unwrap()[at] ^= 1 << (at % 8);
-            if *name == last && at >= last_group {
+            if *name == last && at >= unpadded(bytes).len() {
+                let (opened, _) = open(&directory(&bad)).unwrap();
+                assert_eq!((&opened.log, opened.warnings.len()), (&log, 1), "padding at {at}");
+            } else if *name == last && at >= last_group {
                 let (opened, _) = open(&directory(&bad)).unwrap();
                 assert_eq!(opened.log, log[..opened.log.len()], "{name} {at}");
                 assert!((log.len() - 2..log.len()).contains(&opened.log.len()), "{name} {at}");
@@ -106,7 +109,7 @@ fn every_damaged_bit_is_refused_but_in_the_last_group() {
 fn a_torn_end_is_cut_off_wherever_it_is_torn() {
     let (good, log, last_group) = example();
     let last = good.keys().rfind(|name| name.starts_with("wal-")).unwrap().clone();
-    for end in last_group..good[&last].len() {
+    for end in last_group..unpadded(&good[&last]).len() {
         let mut cut = good.clone();
         cut.get_mut(&last).unwrap().truncate(end);
         let files = directory(&cut);

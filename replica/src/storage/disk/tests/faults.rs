@@ -51,7 +51,7 @@ fn an_installation_happens_whole_or_not_at_all() {
         let (mut olds, mut news) = (0, 0);
         for step in 0.. {
             for fault in [Fault::Fails, Fault::Full, Fault::Stops] {
-                for seed in 0..8 {
+                for seed in 0..16 {
                     let files = files.fork();
                     let (mut opened, _) = open(&files).unwrap();
                     let begin = files.operations();

@@ -10,7 +10,7 @@ use crate::core::log::LogEntry;
 use crate::core::service::Service;
 use crate::core::snapshot::Snapshot;
 use crate::machine::Image;
-use crate::storage::disk::Stepper;
+use crate::storage::disk::{Stepper, segment};
 use crate::storage::files::SimFiles;
 use crate::storage::{Opened, StorageError, open_stepped};
 use crate::test_store::Store;
@@ -22,6 +22,12 @@ pub(super) const SEGMENT_BYTES: u64 = 1500;
 
 pub(super) fn open(files: &SimFiles) -> Result<(Opened, Stepper), StorageError> {
     open_stepped(Arc::new(files.clone()), ID, HASH, true, SEGMENT_BYTES)
+}
+
+/// A segment without its padding. The last payload must not end in the padding byte.
+pub(super) fn unpadded(bytes: &[u8]) -> &[u8] {
+    let end = bytes.iter().rposition(|byte| *byte != segment::PADDING).map_or(0, |last| last + 1);
+    &bytes[..end.max(segment::HEADER_BYTES)]
 }
 
 /// A batch of ops `first..=last`; `nonce` makes it unlike others of the same ops.

@@ -9,7 +9,7 @@ use electrode::types::{OpNumber, View};
 use electrode_testkit::by_tier;
 use fastrand::Rng;
 
-use super::model::{self, HASH, ID, SEGMENT_BYTES, batch, state_at};
+use super::model::{self, HASH, ID, SEGMENT_BYTES, batch, state_at, unpadded};
 use crate::core::LogState;
 use crate::storage::disk::watermark::{self, Position};
 use crate::storage::disk::{Options, Owner, Stepper, segment};
@@ -213,7 +213,7 @@ fn any_truncation_of_a_busy_log_is_detected_even_if_the_repair_is_interrupted() 
         let (good, last) = (killed_after(11, mode), segment::name(2));
         assert_eq!(open(&good.fork(), mode).0.past.log_state(), LogState::Intact);
         let bytes = good.read(&last).unwrap();
-        for length in segment::HEADER_BYTES - 1..bytes.len() {
+        for length in segment::HEADER_BYTES - 1..unpadded(&bytes).len() {
             let files = good.fork();
             match length {
                 segment::HEADER_BYTES.. => files.put(&last, bytes[..length].to_vec()),
@@ -247,7 +247,7 @@ fn a_torn_tail_is_harmless_after_a_kill_and_uncertain_after_a_power_loss() {
 fn the_watermark_of_version_0_1_1_still_counts() {
     let files = killed_after(3, Durability::Disk);
     files.take(watermark::FILE);
-    let length = files.read(&segment::name(1)).unwrap().len() as u64;
+    let length = unpadded(&files.read(&segment::name(1)).unwrap()).len() as u64;
     for (bytes, state) in [(length, LogState::Intact), (length + 1, LogState::Incomplete)] {
         let files = files.fork();
         checked::write(&files, watermark::LEGACY_FILE, 1, &Position { segment: 1, bytes }).unwrap();

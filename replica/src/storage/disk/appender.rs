@@ -1,0 +1,135 @@
+//! Writes records to the end of the last segment.
+//!
+//! A sync that grows a file must also commit the file system's metadata, which can take longer than the data. Small groups therefore
+//! overwrite padding that an earlier group wrote ahead. `fallocate` does not help, because the first write to each of its blocks
+//! still changes metadata. Writes cover whole, aligned blocks, so that they can bypass the page cache.
+//!
+//! Durability `process` relies on the page cache and does not wait for syncs, so it uses plain appends.
+
+use std::io;
+
+use super::Options;
+use super::segment::PADDING;
+use crate::storage::Durability;
+use crate::storage::files::{BLOCK_BYTES, FileWriter};
+
+/// Buffered bytes that are written before the group is complete.
+const BUFFER_BYTES: usize = 4 << 20;
+/// Padding that a small group adds when it reaches the end of the file. That group waits for it.
+pub(super) const PREALLOCATE_BYTES: u64 = 256 << 10;
+/// Larger groups do not preallocate: writing their blocks twice costs more than it saves.
+pub(super) const SMALL_GROUP_BYTES: u64 = PREALLOCATE_BYTES / 4;
+
+pub(super) struct Appender {
+    file: Box<dyn FileWriter>,
+    options: Options,
+    /// `buffer[start..]` belongs at `offset` in the file. The bytes before `start` only align it in memory.
+    buffer: Vec<u8>,
+    start: usize,
+    offset: u64,
+    /// Where the written records end, and where the committed ones do.
+    written: u64,
+    committed: u64,
+    /// Length of the file, with its padding.
+    allocated: u64,
+}
+
+impl Appender {
+    /// Continues a file that holds exactly `contents`.
+    pub(super) fn new(file: Box<dyn FileWriter>, contents: &[u8], options: Options) -> Self {
+        let end = contents.len() as u64;
+        let mut appender = Self {
+            file,
+            options,
+            buffer: Vec::new(),
+            start: 0,
+            offset: 0,
+            written: end,
+            committed: end,
+            allocated: end,
+        };
+        appender.offset = appender.next_offset();
+        appender.buffer.extend_from_slice(&contents[appender.offset as usize..]);
+        appender
+    }
+
+    /// Like [`Self::new`], but reuses the buffer's memory.
+    pub(super) fn switch_to(&mut self, file: Box<dyn FileWriter>, contents: &[u8]) {
+        let next = Self::new(file, contents, self.options);
+        self.buffer.truncate(self.start);
+        self.buffer.extend_from_slice(&next.buffer);
+        *self = Self { buffer: std::mem::take(&mut self.buffer), start: self.start, ..next };
+    }
+
+    /// Where the last group ends.
+    pub(super) fn committed(&self) -> u64 {
+        self.committed
+    }
+
+    /// Adds the record that `encode` appends to the buffer.
+    pub(super) fn push(&mut self, encode: impl FnOnce(&mut Vec<u8>)) -> io::Result<()> {
+        encode(&mut self.buffer);
+        if self.buffer.len() - self.start < BUFFER_BYTES { Ok(()) } else { self.write() }
+    }
+
+    /// Writes the buffered records.
+    pub(super) fn write(&mut self) -> io::Result<()> {
+        let end = self.offset + (self.buffer.len() - self.start) as u64;
+        if end == self.written {
+            return Ok(());
+        }
+        if self.writes_blocks() {
+            let padded = self.padded(end);
+            self.pad_and_align((padded - self.offset) as usize);
+            self.file.write_at(self.offset, &self.buffer[self.start..])?;
+            self.allocated = self.allocated.max(padded);
+        } else {
+            self.file.write(&self.buffer[self.start..])?;
+        }
+        self.written = end;
+        let next = self.next_offset();
+        self.buffer.truncate(self.start + (end - self.offset) as usize);
+        self.buffer.drain(self.start..self.start + (next - self.offset) as usize);
+        self.buffer.shrink_to(2 * BUFFER_BYTES);
+        self.offset = next;
+        Ok(())
+    }
+
+    /// Ends the group of written records, with a sync in `disk` mode. Returns whether there were any.
+    pub(super) fn commit(&mut self) -> io::Result<bool> {
+        let has_records = self.committed < self.written;
+        if has_records && self.options.mode == Durability::Disk {
+            self.file.sync()?;
+        }
+        self.committed = self.written;
+        Ok(has_records)
+    }
+
+    fn writes_blocks(&self) -> bool {
+        self.options.mode == Durability::Disk && self.file.supports_write_at()
+    }
+
+    /// Where the next write starts. It repeats the records in a partial block, as the page cache would.
+    fn next_offset(&self) -> u64 {
+        self.written - if self.writes_blocks() { self.written % BLOCK_BYTES as u64 } else { 0 }
+    }
+
+    /// Where a write ends whose records end at `end`.
+    fn padded(&self, end: u64) -> u64 {
+        let preallocates = end > self.allocated && end - self.committed <= SMALL_GROUP_BYTES;
+        let wanted = if preallocates { end + PREALLOCATE_BYTES } else { end };
+        // Padding stops at the size limit, so a full segment has none. Every release refuses one that does.
+        wanted.next_multiple_of(BLOCK_BYTES as u64).min(self.options.segment_bytes_max).max(end)
+    }
+
+    /// Pads the buffered bytes to `length`. They move only if the buffer was reallocated.
+    fn pad_and_align(&mut self, length: usize) {
+        self.buffer.resize(length + BLOCK_BYTES, PADDING);
+        let start = self.buffer.as_ptr().addr().wrapping_neg() % BLOCK_BYTES;
+        if start != self.start {
+            self.buffer.copy_within(self.start..self.start + length, start);
+            self.start = start;
+        }
+        self.buffer.truncate(start + length);
+    }
+}
