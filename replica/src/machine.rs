@@ -318,6 +318,8 @@ pub struct Image {
     pub(crate) bytes_hint: usize,
     /// Things in it, for the format in which that number stands in the snapshot's head.
     pub(crate) counted: Option<u64>,
+    /// Later commands cannot change it, so two encodings need not be compared.
+    pub(crate) is_immutable: bool,
     pub(crate) write: Arc<WriteImage>,
     pub(crate) verifier: Option<Arc<VerifyImage>>,
 }
@@ -333,7 +335,14 @@ impl Image {
         version: u32,
         write: impl Fn(&mut dyn Write) -> io::Result<()> + Send + Sync + 'static,
     ) -> Self {
-        Self { version, bytes_hint: 0, counted: None, write: Arc::new(write), verifier: None }
+        Self {
+            version,
+            bytes_hint: 0,
+            counted: None,
+            is_immutable: false,
+            write: Arc::new(write),
+            verifier: None,
+        }
     }
 
     /// Verifies that the stored snapshot decodes before the log is compacted. If it does not, the member
@@ -362,6 +371,13 @@ impl Image {
     #[must_use]
     pub fn counted(self, items: u64) -> Self {
         Self { counted: Some(items), ..self }
+    }
+
+    /// Promises that the image shares no mutable state with the machine. If its size is exact too, it is encoded only once for storage.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn immutable(self) -> Self {
+        Self { is_immutable: true, ..self }
     }
 }
 

@@ -68,6 +68,7 @@ impl StateMachine for KvStore {
             if was_watched { watches.write(out) } else { Ok(()) }
         })
         .with_bytes(bytes)
+        .immutable()
         .with_verifier(|version, image| read_image(version, image, |_, _, _| {}).map(drop));
         // The number of pairs is in the head of the snapshot, as the first release has it.
         if was_watched { image } else { image.counted(count) }

@@ -21,11 +21,13 @@
 //! The bytes come from a disk or from another replica, so reading is strict: what was not written by
 //! [`Snapshot::encode`] is refused, and memory is taken only for what is there.
 
+mod measure;
 mod origin;
 mod restore;
 mod stream;
 mod verifier;
 
+pub(crate) use self::measure::Measured;
 pub use self::origin::Origin;
 use self::restore::restore_machine;
 pub(crate) use self::stream::InParts;
@@ -174,15 +176,6 @@ impl PartialEq for Snapshot {
     }
 }
 
-/// What is known of a snapshot's bytes before any of them is kept.
-pub(crate) struct Measured {
-    header: Header,
-    /// Length of the whole.
-    pub(crate) total_bytes: u64,
-    /// CRC-32C of the whole.
-    pub(crate) crc: u32,
-}
-
 /// What [`crate::core::service::Service::restore`] puts together.
 pub(crate) struct Restored<M> {
     pub(crate) op: OpNumber,
@@ -259,41 +252,10 @@ impl Snapshot {
     }
 
     /// The same bytes once more, the machine being willing.
-    pub(crate) fn write_measured(&self, measured: &Measured, out: &mut dyn Write) -> io::Result<()> {
-        out.write_all(measured.header.as_bytes())?;
+    fn write_measured(&self, measured: &Measured, out: &mut dyn Write) -> io::Result<()> {
+        out.write_all(measured.header())?;
         (self.image.write)(out)?;
         self.write_tail(out)
-    }
-
-    /// Writes the state down for nobody, for its header has length and checksum of what follows. `go_on` can end it.
-    pub(crate) fn measure(&self, go_on: impl Fn() -> io::Result<()>) -> io::Result<Measured> {
-        let mut image_bytes = self.image.bytes_hint as u64;
-        for _ in 0..2 {
-            let mut header = self.header(image_bytes);
-            let total_bytes = (size_of::<Header>() + self.tail_bytes()) as u64 + image_bytes;
-            let mut chain = Chain::seeded(CHECKSUM_SEED).word(total_bytes - CHECKED_FROM as u64);
-            let (mut found, mut crc) = (0, 0);
-            let mut out = InParts::new(|part| {
-                chain = chain.piece(part);
-                crc = crc32c::crc32c_append(crc, part);
-                found += part.len() as u64;
-                go_on()
-            });
-            out.write_all(&header.as_bytes()[CHECKED_FROM..])?;
-            (self.image.write)(&mut out)?;
-            self.write_tail(&mut out)?;
-            out.end()?;
-            let checked_bytes = found as usize;
-            found += CHECKED_FROM as u64;
-            if found == total_bytes {
-                header.checksum = chain.value().into();
-                let before = crc32c::crc32c(&header.as_bytes()[..CHECKED_FROM]);
-                let crc = crc32c::crc32c_combine(before, crc, checked_bytes);
-                return Ok(Measured { header, total_bytes, crc });
-            }
-            image_bytes = image_bytes + found - total_bytes;
-        }
-        Err(io::Error::other("the state's length changed between two encodings"))
     }
 
     /// Without its checksum.

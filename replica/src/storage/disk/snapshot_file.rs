@@ -9,7 +9,7 @@ use zerocopy::little_endian::{U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
 use super::Owner;
-use crate::core::snapshot::{InParts, Snapshot};
+use crate::core::snapshot::{Measured, Snapshot};
 use crate::storage::StorageError;
 use crate::storage::files::{Files, UNFINISHED, Unfinished, read_if_there, write_whole};
 
@@ -98,25 +98,35 @@ pub(super) fn write_state(
     state: Snapshot,
     go_on: impl Fn() -> io::Result<()>,
 ) -> Result<SnapshotRef, NotWritten> {
-    let measured = state.measure(&go_on)?;
-    let snapshot = SnapshotRef { number, op: state.op(), bytes: measured.total_bytes, crc: measured.crc };
-    let name = name(number);
+    let (name, op) = (name(number), state.op());
+    let reference =
+        |measured: &Measured| SnapshotRef { number, op, bytes: measured.total_bytes, crc: measured.crc() };
+    let headers =
+        |measured: &Measured| [header(owner, reference(measured)).as_bytes(), measured.header()].concat();
     let mut file = Unfinished::create(files, &name)?;
-    file.write(header(owner, snapshot).as_bytes())?;
-    let (mut crc, mut stored) = (0, Ok(()));
-    let mut out = InParts::new(|part| {
-        go_on()?;
-        crc = crc32c::crc32c_append(crc, part);
-        stored = file.write(part);
-        if stored.is_ok() { Ok(()) } else { Err(io::ErrorKind::BrokenPipe.into()) }
-    });
-    let written = state.write_measured(&measured, &mut out).and_then(|()| out.end());
-    // A machine may have made another error of it, or none.
-    stored?;
-    written?;
-    if crc != measured.crc {
-        return Err(io::Error::other("the snapshot changed between two encodings").into());
-    }
+    // A first encoding finds the length, and lets the second detect a state that is still changing.
+    let mut earlier = if !file.can_rewrite() {
+        Some(state.measure(&go_on)?)
+    } else if state.image.is_immutable {
+        None
+    } else {
+        Some(state.encode_body(None, |_| go_on())?)
+    };
+    let snapshot = loop {
+        let placeholder = vec![0; size_of::<Header>() + Measured::HEADER_BYTES];
+        let provisional = earlier.as_ref().map_or(placeholder, headers);
+        file.write(&provisional)?;
+        let measured = write_body(&mut file, &state, earlier.as_ref(), &go_on)?;
+        if measured.is_exact {
+            let headers = headers(&measured);
+            if headers != provisional {
+                file.rewrite_start(&headers)?;
+            }
+            break reference(&measured);
+        }
+        // An immutable image misstated its size. The next encoding is exact.
+        (file, earlier) = (Unfinished::create(files, &name)?, Some(measured));
+    };
     if let Some(verifier) = state.into_verifier() {
         let mut reader = files.reader(&format!("{name}{UNFINISHED}"))?;
         reader.read_exact(&mut [0; size_of::<Header>()])?;
@@ -124,6 +134,25 @@ pub(super) fn write_state(
     }
     file.finish()?;
     Ok(snapshot)
+}
+
+fn write_body(
+    file: &mut Unfinished<'_>,
+    state: &Snapshot,
+    earlier: Option<&Measured>,
+    go_on: impl Fn() -> io::Result<()>,
+) -> Result<Measured, NotWritten> {
+    let mut stored = Ok(());
+    let measured = state.encode_body(earlier, |part| {
+        go_on()?;
+        if stored.is_ok() {
+            stored = file.write(part);
+        }
+        if stored.is_ok() { Ok(()) } else { Err(io::ErrorKind::BrokenPipe.into()) }
+    });
+    // The state machine may have replaced or ignored the storage's error.
+    stored?;
+    Ok(measured?)
 }
 
 /// A reader that fails once `go_on` does, so that a shutdown does not wait for a large state.
@@ -206,14 +235,43 @@ fn header(owner: Owner, snapshot: SnapshotRef) -> Header {
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
+    use std::sync::atomic::{AtomicU8, Ordering};
 
     use electrode::types::ReplicaId;
 
     use super::*;
     use crate::core::service::Service;
     use crate::machine::Image;
-    use crate::storage::files::RealFiles;
+    use crate::storage::files::{RealFiles, SimFiles, Unsynced};
     use crate::test_store::Store;
+
+    #[test]
+    fn a_state_is_encoded_no_more_often_than_needed() {
+        const BYTES: usize = 200_001;
+        let (files, append_only) = (SimFiles::new(), Unsynced(Arc::new(SimFiles::new())));
+        let cases: [(&dyn Files, _, _, _); 6] = [
+            (&files, true, BYTES, 1),
+            (&files, true, BYTES + 1, 2),
+            (&files, false, BYTES, 2),
+            (&files, false, 0, 2),
+            (&append_only, true, BYTES, 2),
+            (&append_only, false, 0, 3),
+        ];
+        for (files, is_immutable, bytes_hint, expected) in cases {
+            let encodings = Arc::new(AtomicU8::new(0));
+            let counter = Arc::clone(&encodings);
+            let image = Image::new(1, move |out| {
+                counter.fetch_add(1, Ordering::Relaxed);
+                out.write_all(&vec![7; BYTES])
+            });
+            let image = Image { is_immutable, bytes_hint, ..image };
+            let state = Snapshot { image, ..Service::<Store>::new(8).snapshot(OpNumber(3)) };
+            let owner = Owner { id: ReplicaId(0), config_hash: 1 };
+            let written = write_state(files, owner, 1, state.clone(), || Ok(())).ok().unwrap();
+            assert_eq!(encodings.load(Ordering::Relaxed), expected);
+            assert!(read(files, owner, written).unwrap() == state.encode());
+        }
+    }
 
     #[test]
     fn a_snapshot_is_named_only_if_its_whole_image_decodes() {

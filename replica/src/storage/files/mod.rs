@@ -107,6 +107,15 @@ impl<'a> Unfinished<'a> {
         write().map_err(StorageError::io("writing", self.files.path(self.name)))
     }
 
+    pub(crate) fn can_rewrite(&self) -> bool {
+        self.file.supports_write_at()
+    }
+
+    /// Replaces the first bytes. This must be the last write.
+    pub(crate) fn rewrite_start(&mut self, bytes: &[u8]) -> Result<(), StorageError> {
+        self.file.write_at(0, bytes).map_err(StorageError::io("writing", self.files.path(self.name)))
+    }
+
     /// The file, open at its end.
     pub(crate) fn finish(mut self) -> Result<Box<dyn FileWriter>, StorageError> {
         let mut finish = || -> io::Result<()> {

@@ -174,7 +174,7 @@ fn a_state_that_cannot_be_written_down_ends_no_storage() {
     let before = names();
     let calls = AtomicU8::new(0);
     let second_fails = move |out: &mut dyn Write| match calls.fetch_add(1, Ordering::Relaxed) {
-        0 | 1 => out.write_all(&[0; 100_000]),
+        0 => out.write_all(&[0; 100_000]),
         _ => out.write_all(&[0; 70_000]).and(Err(io::Error::other("a map with odd keys"))),
     };
     let changes = AtomicU8::new(0);
