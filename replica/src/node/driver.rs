@@ -102,6 +102,8 @@ pub struct Driver<M> {
     broadcast: Vec<OpNumber>,
     storage: Box<dyn Storage>,
     saving: Saving,
+    /// The least log between two snapshots, if their interval grows with the state.
+    snapshot_bytes_min: Option<u64>,
     kernel_log: Option<KernelLog>,
     encoder: Box<dyn Encoder>,
     inbox: Inbox,
@@ -147,6 +149,7 @@ impl<M: StateMachine> Driver<M> {
             broadcast: Vec::new(),
             storage,
             saving: Saving::default(),
+            snapshot_bytes_min: None,
             kernel_log: None,
             encoder: Box::new(ThreadEncoder::default()),
             inbox,
@@ -384,6 +387,7 @@ impl<M: StateMachine> Driver<M> {
             let progress = self.storage.poll()?;
             self.replica.on_durable(now, progress.durable);
             self.replica.on_snapshot_stored(progress.snapshot);
+            self.update_snapshot_interval();
             self.diagnostics.check_disk(
                 now,
                 progress.durable,

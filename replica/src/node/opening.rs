@@ -217,6 +217,7 @@ impl Opened {
         }
         driver.renew_from(keys);
         driver.close_with(kernel_log);
+        driver.scale_snapshot_interval();
         Ok(driver)
     }
 }

@@ -124,6 +124,11 @@ pub trait Storage: Send {
         None
     }
 
+    /// Whether the stored log is still smaller than the stored snapshot, so that a new snapshot would write more than it frees.
+    fn is_snapshot_premature(&self) -> bool {
+        false
+    }
+
     /// What is on disk by now. An error in the background comes out here, and everywhere else from then on
     /// (D5: nothing is tried again).
     fn poll(&mut self) -> Result<Progress, StorageError>;

@@ -104,6 +104,22 @@ impl<M: StateMachine> Driver<M> {
         }
     }
 
+    /// Defers each snapshot until the log is as large as the previous one, which bounds write amplification for any size of state.
+    /// Without this call, the replica's `snapshot_bytes` is a fixed interval.
+    pub(crate) fn scale_snapshot_interval(&mut self) {
+        self.snapshot_bytes_min = Some(self.replica.config().snapshot_bytes);
+        self.update_snapshot_interval();
+    }
+
+    /// The storage compares the sizes, because the replica's own count restarts at each view change.
+    pub(super) fn update_snapshot_interval(&mut self) {
+        let Some(min) = self.snapshot_bytes_min else { return };
+        let bytes = if self.storage.is_snapshot_premature() { u64::MAX } else { min };
+        if bytes != self.replica.config().snapshot_bytes {
+            self.replica.set_pace(|config| config.snapshot_bytes = bytes);
+        }
+    }
+
     /// The endpoint keeps its part of the log there.
     pub(crate) fn close_with(&mut self, log: Option<KernelLog>) {
         self.kernel_log = log;

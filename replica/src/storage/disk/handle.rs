@@ -91,6 +91,7 @@ impl DiskStorage {
         let polled = mode == Durability::Process;
         let shared = Arc::new(Shared::new(progress, !polled).map_err(system("creating an eventfd for"))?);
         shared.lock().garbage.extend(journal.take_garbage());
+        shared.lock().is_snapshot_premature = journal.is_snapshot_premature();
         let segment = journal.end().segment;
         let syncer = Arc::new(Mutex::new(Syncer {
             shared: Arc::clone(&shared),
@@ -233,6 +234,10 @@ impl Storage for DiskStorage {
 
     fn snapshot_failure(&mut self) -> Option<String> {
         self.shared.lock().unwritten.take()
+    }
+
+    fn is_snapshot_premature(&self) -> bool {
+        self.shared.lock().is_snapshot_premature
     }
 
     fn poll(&mut self) -> Result<Progress, StorageError> {

@@ -31,6 +31,8 @@ pub(super) struct Journal {
     salt: u32,
     /// The snapshot, and the segment whose record refers to it.
     snapshot: Option<(SnapshotRef, u64)>,
+    /// Sum of [`Placed::replay_bytes`] over the batches after the snapshot.
+    replay_bytes: u64,
     /// Snapshot files that the next sync makes superfluous.
     replaced: Vec<String>,
     garbage: Vec<String>,
@@ -65,6 +67,7 @@ impl Journal {
             files,
             owner,
             numbers,
+            replay_bytes: replay_bytes(&placed),
             ledger: placed,
             segments,
             options,
@@ -86,13 +89,20 @@ impl Journal {
         }
     }
 
+    /// See [`crate::storage::Storage::is_snapshot_premature`].
+    pub(super) fn is_snapshot_premature(&self) -> bool {
+        self.snapshot.is_some_and(|(snapshot, _)| self.replay_bytes < snapshot.bytes)
+    }
+
     /// Files that nothing on disk refers to any more, the oldest first; they must be removed in this order.
     pub(super) fn take_garbage(&mut self) -> Vec<String> {
         std::mem::take(&mut self.garbage)
     }
 
     pub(super) fn append(&mut self, entry: &LogEntry) -> Result<(), StorageError> {
-        self.ledger.append(Placed::new(entry, self.current()))?;
+        let placed = Placed::new(entry, self.current());
+        self.ledger.append(placed)?;
+        self.replay_bytes += placed.replay_bytes;
         self.put(|to, salt, synced| record::put_entry(to, salt, synced, entry, false))
     }
 
@@ -112,7 +122,9 @@ impl Journal {
         let entries = || entries.iter().filter(|entry| entry.last > base);
         let placed = entries().map(|entry| Placed::new(entry, segment));
         // A batch that `keep` parts is gone whole. The reader may no longer see it, so it is told.
-        let keep = self.ledger.install(keep, covered, placed)?;
+        let keep = self.ledger.install(keep, covered, placed.clone())?;
+        // Truncated batches still count, because they stay in their segments.
+        self.replay_bytes += placed.map(|placed| placed.replay_bytes).sum::<u64>();
         // The file takes effect with the record that refers to it.
         let snapshot = snapshot
             .map(|(op, bytes)| {
@@ -171,6 +183,7 @@ impl Journal {
     }
 
     fn refer_to(&mut self, snapshot: SnapshotRef) {
+        self.replay_bytes = replay_bytes(&self.ledger);
         if let Some((old, _)) = self.snapshot.replace((snapshot, self.current())) {
             self.replaced.push(snapshot_file::name(old.number));
         }
@@ -203,6 +216,10 @@ impl Journal {
             self.garbage.extend(self.segments.pop_front().map(segment::name));
         }
     }
+}
+
+fn replay_bytes(ledger: &Ledger<Placed>) -> u64 {
+    ledger.iter().map(|placed| placed.replay_bytes).sum()
 }
 
 impl Span for Placed {

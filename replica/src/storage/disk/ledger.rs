@@ -59,6 +59,10 @@ impl<T: Span> Ledger<T> {
         self.spans.front()
     }
 
+    pub(super) fn iter(&self) -> impl Iterator<Item = &T> {
+        self.spans.iter()
+    }
+
     /// The batches.
     pub(super) fn into_spans(self) -> VecDeque<T> {
         self.spans

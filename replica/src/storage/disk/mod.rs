@@ -80,11 +80,17 @@ struct Placed {
     first: OpNumber,
     last: OpNumber,
     segment: u64,
+    /// Approximate memory that replaying the batch takes at a restart.
+    replay_bytes: u64,
 }
 
 impl Placed {
+    /// The record header and the index entries of a batch.
+    const OVERHEAD_BYTES: u64 = 256;
+
     fn new(entry: &LogEntry, segment: u64) -> Self {
-        Self { first: entry.first, last: entry.last, segment }
+        let replay_bytes = entry.payload.len() as u64 + Self::OVERHEAD_BYTES;
+        Self { first: entry.first, last: entry.last, segment, replay_bytes }
     }
 }
 

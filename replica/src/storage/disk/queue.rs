@@ -42,6 +42,7 @@ pub(super) struct Queue {
     pub(super) queued: u64,
     pub(super) done: u64,
     pub(super) progress: Progress,
+    pub(super) is_snapshot_premature: bool,
     pub(super) failed: Option<StorageError>,
     /// A snapshot that waits to be written; a newer one takes its place.
     pub(super) snapshot: Option<Source>,
@@ -79,6 +80,7 @@ impl Shared {
                 queued: 0,
                 done: 0,
                 progress,
+                is_snapshot_premature: false,
                 failed: None,
                 snapshot: None,
                 unwritten: None,

@@ -12,6 +12,7 @@ mod preallocation;
 use electrode::types::{OpNumber, View};
 
 use super::segment;
+use crate::core::log::LogEntry;
 use crate::storage::files::{Files, SimFiles};
 
 /// U6: the new log tells whose it is, whether the state that follows it came to disk or not; also when the record
@@ -36,4 +37,26 @@ fn an_installed_log_brings_its_view_along() {
     drop(opened);
     let (opened, _) = model::open(&files).unwrap();
     assert_eq!((opened.persisted.view, opened.persisted.last_normal_view), (View(7), View(7)));
+}
+
+#[test]
+fn a_snapshot_is_premature_until_the_log_outgrows_the_last_one() {
+    let files = SimFiles::new();
+    let entry = |op| LogEntry { payload: vec![1; 10_000].into(), ..model::batch(op, op, op) };
+    let (mut opened, stepper) = model::open(&files).unwrap();
+    assert!(!opened.storage.is_snapshot_premature());
+    (1..=9).for_each(|op| opened.storage.append(&entry(op)).unwrap());
+    opened.storage.snapshot(OpNumber(8), vec![2; 25_000].into()).unwrap();
+    while stepper.keep_house() || stepper.write() {}
+    assert!(opened.storage.is_snapshot_premature());
+
+    // Neither a restart nor a view change resets the count.
+    drop(opened);
+    let (mut opened, stepper) = model::open(&files).unwrap();
+    assert!(opened.storage.is_snapshot_premature());
+    opened.storage.install(View(1), OpNumber(9), None, &[entry(10)]).unwrap();
+    assert!(opened.storage.is_snapshot_premature());
+    opened.storage.append(&entry(11)).unwrap();
+    stepper.write();
+    assert!(!opened.storage.is_snapshot_premature());
 }

@@ -41,6 +41,7 @@ impl Writer {
             Ok((progress, mut garbage)) => {
                 let mut queue = self.shared.lock();
                 queue.progress = progress;
+                queue.is_snapshot_premature = self.journal.is_snapshot_premature();
                 queue.done += count;
                 if self.mode == Durability::Disk {
                     self.shared.delete(&mut queue, std::mem::take(&mut garbage));
