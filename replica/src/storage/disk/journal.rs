@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use electrode::types::{OpNumber, View};
 
+use super::appender::Appender;
 use super::ledger::{Ledger, Span};
 use super::record::{self, Install};
 use super::replay::Replayed;
@@ -15,11 +16,8 @@ use super::snapshot_file::{self, SnapshotRef};
 use super::watermark::Position;
 use super::{Numbers, Options, Owner, Placed};
 use crate::core::log::LogEntry;
-use crate::storage::files::{FileWriter, Files, Unsynced, write_whole};
+use crate::storage::files::{Files, Unsynced, write_whole};
 use crate::storage::{Durability, Progress, StorageError};
-
-/// Gathered bytes that are written before the group is complete.
-const BUFFER_BYTES: usize = 1 << 20;
 
 pub(super) struct Journal {
     files: Arc<dyn Files>,
@@ -29,14 +27,12 @@ pub(super) struct Journal {
     /// Numbers of all segments, in a row; the last one is written to.
     segments: VecDeque<u64>,
     options: Options,
-    file: Box<dyn FileWriter>,
+    appender: Appender,
     salt: u32,
-    /// Length of the file, and how much of it is committed.
-    written: u64,
-    synced: u64,
-    buffer: Vec<u8>,
     /// The snapshot, and the segment whose record refers to it.
     snapshot: Option<(SnapshotRef, u64)>,
+    /// Sum of [`Placed::replay_bytes`] over the batches after the snapshot.
+    replay_bytes: u64,
     /// Snapshot files that the next sync makes superfluous.
     replaced: Vec<String>,
     garbage: Vec<String>,
@@ -71,14 +67,12 @@ impl Journal {
             files,
             owner,
             numbers,
+            replay_bytes: replay_bytes(&placed),
             ledger: placed,
             segments,
             options,
-            file,
+            appender: Appender::new(file, &last.bytes[..last.good], options),
             salt: last.salt,
-            written: last.good as u64,
-            synced: last.good as u64,
-            buffer: Vec::new(),
             snapshot,
             replaced: Vec::new(),
             garbage: Vec::new(),
@@ -95,15 +89,21 @@ impl Journal {
         }
     }
 
+    /// See [`crate::storage::Storage::is_snapshot_premature`].
+    pub(super) fn is_snapshot_premature(&self) -> bool {
+        self.snapshot.is_some_and(|(snapshot, _)| self.replay_bytes < snapshot.bytes)
+    }
+
     /// Files that nothing on disk refers to any more, the oldest first; they must be removed in this order.
     pub(super) fn take_garbage(&mut self) -> Vec<String> {
         std::mem::take(&mut self.garbage)
     }
 
     pub(super) fn append(&mut self, entry: &LogEntry) -> Result<(), StorageError> {
-        self.ledger.append(Placed::new(entry, self.current()))?;
-        record::put_entry(&mut self.buffer, self.salt, self.synced, entry, false);
-        self.write_if_large()
+        let placed = Placed::new(entry, self.current());
+        self.ledger.append(placed)?;
+        self.replay_bytes += placed.replay_bytes;
+        self.put(|to, salt, synced| record::put_entry(to, salt, synced, entry, false))
     }
 
     /// See [`crate::storage::Storage::install`]; durable after the next sync. The records form one unit: a
@@ -122,7 +122,9 @@ impl Journal {
         let entries = || entries.iter().filter(|entry| entry.last > base);
         let placed = entries().map(|entry| Placed::new(entry, segment));
         // A batch that `keep` parts is gone whole. The reader may no longer see it, so it is told.
-        let keep = self.ledger.install(keep, covered, placed)?;
+        let keep = self.ledger.install(keep, covered, placed.clone())?;
+        // Truncated batches still count, because they stay in their segments.
+        self.replay_bytes += placed.map(|placed| placed.replay_bytes).sum::<u64>();
         // The file takes effect with the record that refers to it.
         let snapshot = snapshot
             .map(|(op, bytes)| {
@@ -130,10 +132,9 @@ impl Journal {
             })
             .transpose()?;
         let install = Install { view, keep, snapshot, entries: entries().count() as u64 };
-        record::put_install(&mut self.buffer, self.salt, self.synced, &install);
+        self.put(|to, salt, synced| record::put_install(to, salt, synced, &install))?;
         for entry in entries() {
-            record::put_entry(&mut self.buffer, self.salt, self.synced, entry, true);
-            self.write_if_large()?;
+            self.put(|to, salt, synced| record::put_entry(to, salt, synced, entry, true))?;
         }
         if let Some(snapshot) = snapshot {
             self.refer_to(snapshot);
@@ -150,23 +151,19 @@ impl Journal {
             return Ok(());
         }
         self.ledger.snapshot(snapshot.op);
-        record::put_snapshot(&mut self.buffer, self.salt, self.synced, snapshot);
+        self.put(|to, salt, synced| record::put_snapshot(to, salt, synced, snapshot))?;
         self.refer_to(snapshot);
         Ok(())
     }
 
     /// Ends a group. It is on disk when this returns, or with durability `process` in the page cache.
     pub(super) fn commit(&mut self) -> Result<Progress, StorageError> {
-        self.write_buffer()?;
-        if self.synced < self.written {
-            if self.options.mode == Durability::Disk {
-                self.file.sync().map_err(|e| self.failed("syncing")(e))?;
-            }
-            self.synced = self.written;
+        self.appender.write().map_err(|e| self.failed("writing")(e))?;
+        if self.appender.commit().map_err(|e| self.failed("syncing")(e))? {
             self.find_obsolete();
             self.garbage.append(&mut self.replaced);
         }
-        if self.written >= self.options.segment_bytes_max {
+        if self.appender.committed() >= self.options.segment_bytes_max {
             self.begin_segment()?;
         }
         Ok(self.progress())
@@ -174,7 +171,7 @@ impl Journal {
 
     /// Where the last group ends.
     pub(super) fn end(&self) -> Position {
-        Position { segment: self.current(), bytes: self.synced }
+        Position { segment: self.current(), bytes: self.appender.committed() }
     }
 
     fn current(&self) -> u64 {
@@ -186,24 +183,16 @@ impl Journal {
     }
 
     fn refer_to(&mut self, snapshot: SnapshotRef) {
+        self.replay_bytes = replay_bytes(&self.ledger);
         if let Some((old, _)) = self.snapshot.replace((snapshot, self.current())) {
             self.replaced.push(snapshot_file::name(old.number));
         }
     }
 
-    fn write_if_large(&mut self) -> Result<(), StorageError> {
-        if self.buffer.len() < BUFFER_BYTES { Ok(()) } else { self.write_buffer() }
-    }
-
-    fn write_buffer(&mut self) -> Result<(), StorageError> {
-        if self.buffer.is_empty() {
-            return Ok(());
-        }
-        self.file.write(&self.buffer).map_err(|e| self.failed("writing")(e))?;
-        self.written += self.buffer.len() as u64;
-        self.buffer.clear();
-        self.buffer.shrink_to(2 * BUFFER_BYTES);
-        Ok(())
+    /// Adds a record. `encode` gets the buffer, the segment's salt and its synced length.
+    fn put(&mut self, encode: impl FnOnce(&mut Vec<u8>, u32, u64)) -> Result<(), StorageError> {
+        let (salt, synced) = (self.salt, self.appender.committed());
+        self.appender.push(|to| encode(to, salt, synced)).map_err(|e| self.failed("writing")(e))
     }
 
     fn begin_segment(&mut self) -> Result<(), StorageError> {
@@ -212,10 +201,8 @@ impl Journal {
         let header = segment::header(self.owner, number, salt, self.ledger.end());
         let unsynced = Unsynced(Arc::clone(&self.files));
         let files: &dyn Files = if self.options.mode == Durability::Disk { &*self.files } else { &unsynced };
-        self.file = write_whole(files, &segment::name(number), &[&header])?;
+        self.appender.switch_to(write_whole(files, &segment::name(number), &[&header])?, &header);
         self.salt = salt;
-        self.written = header.len() as u64;
-        self.synced = self.written;
         self.segments.push_back(number);
         Ok(())
     }
@@ -229,6 +216,10 @@ impl Journal {
             self.garbage.extend(self.segments.pop_front().map(segment::name));
         }
     }
+}
+
+fn replay_bytes(ledger: &Ledger<Placed>) -> u64 {
+    ledger.iter().map(|placed| placed.replay_bytes).sum()
 }
 
 impl Span for Placed {

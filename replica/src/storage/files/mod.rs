@@ -23,6 +23,9 @@ pub const UNFINISHED: &str = ".new";
 /// the syncs of the log for seconds.
 const SYNC_EVERY_BYTES: usize = 8 << 20;
 
+/// Direct I/O needs this alignment of the offset, length and memory address.
+pub(crate) const BLOCK_BYTES: usize = 4096;
+
 /// One directory.
 pub trait Files: Send + Sync {
     /// Names of all regular files.
@@ -63,6 +66,14 @@ pub trait FileWriter: Send {
     fn overwrite(&mut self, _bytes: &[u8]) -> io::Result<()> {
         Ok(())
     }
+    /// Whether [`Self::write_at`] is implemented. Without it the storage only appends, which is slower.
+    fn supports_write_at(&self) -> bool {
+        false
+    }
+    /// Writes all of `bytes` at `offset`, which is at most the file's length. Only syncs and further calls of this method may follow.
+    fn write_at(&mut self, _offset: u64, _bytes: &[u8]) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
 }
 
 /// A file that gets its name when all of it is on disk: until then the name stands for what it was before.
@@ -94,6 +105,15 @@ impl<'a> Unfinished<'a> {
             Ok(())
         };
         write().map_err(StorageError::io("writing", self.files.path(self.name)))
+    }
+
+    pub(crate) fn can_rewrite(&self) -> bool {
+        self.file.supports_write_at()
+    }
+
+    /// Replaces the first bytes. This must be the last write.
+    pub(crate) fn rewrite_start(&mut self, bytes: &[u8]) -> Result<(), StorageError> {
+        self.file.write_at(0, bytes).map_err(StorageError::io("writing", self.files.path(self.name)))
     }
 
     /// The file, open at its end.
