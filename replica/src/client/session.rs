@@ -486,6 +486,11 @@ impl<C> Session<C> {
         }
         if let Some(upload) = &mut self.upload {
             upload.resume();
+            // Nothing is lost on the way to a near member, so a silent one is most likely busy. The command is not worth sending again
+            // over a link that may be the cause.
+            if !self.heard && self.copies.is_open() && (self.near == Some(self.asked) || upload.has_skipped) {
+                upload.skip_to_end();
+            }
         }
         self.write_packets(group, now);
         self.resend_at = (now + self.pause).min(self.deadline(group)).max(now);

@@ -74,6 +74,10 @@ impl<C> Session<C> {
                 if self.is_timed() {
                     self.rtt.record(now.saturating_duration_since(self.started).as_nanos() as u64);
                 }
+                if self.tries > 1 && !self.is_read() && reply.leader.index() < group.members().len() {
+                    // A slow leader may respond after the session has turned elsewhere.
+                    self.target = reply.leader.index();
+                }
                 self.end();
                 Step::Done
             }

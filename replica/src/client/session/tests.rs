@@ -62,6 +62,32 @@ fn answer(session: &Session, request: u64, status: ReplyStatus, leader: u8) -> C
 }
 
 #[test]
+fn a_busy_near_leader_does_not_make_the_command_cross_the_network() {
+    let (group, mut session) = (group(), Session::<()>::new(0).beside(0));
+    session.begin_as(&group, Verb::Write, &[7; 100_000], Instant::now());
+    assert!(session.bytes() > 100_000, "it leaves at once");
+    for target in [0, 1, 1, 2] {
+        assert_eq!(session.on_time(&group, session.resend_at()), Step::Send);
+        assert!(session.target() == target && session.bytes() < 200);
+    }
+    // That member has become the leader.
+    let have = Packet::Have(Have { client: session.id(), request: 1, have: 0 });
+    assert_eq!(session.on_packet(&group, &have, session.started()), Step::Send);
+    assert!(session.packets().count() > 1 && session.packets().all(|packet| packet.len() < 1500));
+}
+
+#[test]
+fn a_late_response_turns_the_session_back_to_the_leader() {
+    let group = group();
+    let (mut session, now) = begun(&group);
+    while session.target() == 0 {
+        session.on_time(&group, session.resend_at());
+    }
+    assert_eq!(session.on_reply(&group, &answer(&session, 1, ReplyStatus::Ok, 0), now), Step::Done);
+    assert_eq!(session.target(), 0);
+}
+
+#[test]
 fn a_lost_request_is_repeated_after_the_measured_round_trip() {
     let (group, ms) = (group(), Duration::from_millis);
     for (round_trip, probe) in [(ms(0), RETRY / 16), (ms(10), ms(30)), (ms(50), RETRY)] {

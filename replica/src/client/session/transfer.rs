@@ -17,11 +17,20 @@ pub(super) struct Upload {
     resumed: bool,
     /// It got the end of a window, and not its beginning.
     pub(super) lacks_parts: bool,
+    /// No member has requested any of it since [`Self::skip_to_end`].
+    pub(super) has_skipped: bool,
 }
 
 impl Upload {
     pub(super) fn new(command: &[u8], payload_bytes: usize) -> Self {
-        Self { command: command.to_vec(), payload_bytes, base: 0, resumed: false, lacks_parts: false }
+        Self {
+            command: command.to_vec(),
+            payload_bytes,
+            base: 0,
+            resumed: false,
+            lacks_parts: false,
+            has_skipped: false,
+        }
     }
 
     /// Length of all its datagrams but the last of a window.
@@ -44,7 +53,7 @@ impl Upload {
     /// The leader has so much: whether the window that begins there is to be sent. One that says the same
     /// again, or less, is the echo of an older window, unless that was asked for.
     pub(super) fn advance(&mut self, have: usize) -> bool {
-        self.lacks_parts = have == self.base;
+        (self.lacks_parts, self.has_skipped) = (have == self.base, false);
         if have >= self.command.len() || have == self.base || (have < self.base && !self.resumed) {
             return false;
         }
@@ -60,6 +69,11 @@ impl Upload {
     /// The same command in datagrams of another length.
     pub(super) fn in_payloads_of(self, payload_bytes: usize) -> Self {
         Self { payload_bytes, base: 0, ..self }
+    }
+
+    /// Only the last byte is next. It draws a redirect, or a request for the rest.
+    pub(super) fn skip_to_end(&mut self) {
+        (self.base, self.has_skipped) = (self.command.len() - 1, true);
     }
 
     /// The first window is next.
