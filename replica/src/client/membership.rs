@@ -39,7 +39,7 @@ pub enum MembershipError {
     #[error("the membership change timed out: {0}. It may still complete; repeat the request to find out")]
     TimedOut(String),
     /// No leader that supports membership changes responded.
-    #[error("no leader responded. Membership changes need version 0.1.1 or later")]
+    #[error("no leader responded: the group may lack a quorum, or run a version without this operation")]
     NoLeader,
     /// The socket failed.
     #[error("socket: {0}")]

@@ -50,13 +50,15 @@ impl Admin {
         self.call(move |reply| Command::Transfer(to, reply), |_| TransferError::Interrupted)
     }
 
-    /// Announces a planned stop, and blocks until the group can spare this node. Stop the node afterwards.
+    /// Announces a planned stop, and blocks until the group can spare this node. Stop the node afterwards, because the
+    /// announcement stands until then.
     ///
     /// Unlike [`Probes::safe_to_stop`], this is safe on several members at once: they count each other as gone, and the lowest ID
     /// goes first.
     ///
     /// # Errors
     /// After each failed check, `keep_waiting` gets the reason. If it returns false, the announcement is withdrawn.
+    /// A check takes two rounds, so the first reason in a healthy group is [`NotSafe::Unconfirmed`].
     pub fn prepare_stop(&self, mut keep_waiting: impl FnMut(&NotSafe) -> bool) -> Result<(), NotSafe> {
         let (id, mut check, mut announced) = (self.probes.id, StopCheck::default(), Leaving::Now);
         loop {

@@ -68,6 +68,7 @@ impl Probes {
     }
 
     /// Waits until the group can spare this node: enough other voters hold all committed ops and acknowledge a new one.
+    /// Of two voters, either may stop. No data is lost, but the group is unavailable until it returns.
     ///
     /// # Errors
     /// Returns the latest reason after `timeout`. Unreachable voters can delay that by two seconds.

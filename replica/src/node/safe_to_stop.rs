@@ -116,11 +116,11 @@ impl StopCheck {
         leaving: Option<usize>,
         timeout: Duration,
     ) -> io::Result<Round> {
-        let deadline = Instant::now() + timeout;
+        let started = Instant::now();
         let mut is_first = self.committed.is_none();
         loop {
             let round = self.round(client, leaving)?;
-            if round.1.is_none() || !std::mem::take(&mut is_first) && Instant::now() >= deadline {
+            if round.1.is_none() || !std::mem::take(&mut is_first) && started.elapsed() >= timeout {
                 return Ok(round);
             }
             std::thread::sleep(PAUSE);

@@ -26,10 +26,10 @@ pub enum TransferError {
     #[error("another leadership transfer is in progress")]
     InProgress,
     /// This node is still the leader.
-    #[error("the successor is unreachable or did not catch up in time")]
+    #[error("no successor was reachable and caught up in time")]
     NoSuccessor,
     /// The view ended, but the successor did not take over in time, or this node stopped.
-    #[error("the leadership transfer was interrupted")]
+    #[error("the leadership transfer was interrupted, or this node has stopped")]
     Interrupted,
 }
 
