@@ -38,8 +38,12 @@ pub struct Requester {
     open: BTreeMap<u64, Request>,
     in_flight: BTreeMap<u64, u64>,
     lost: BTreeSet<u64>,
+    /// Responses that have overtaken an earlier part of their request: the end of each by its start.
+    early: BTreeMap<u64, u64>,
     bytes: u64,
     transmissions: u64,
+    /// The highest transmission that is known to be answered.
+    answered: u64,
     timer_start: u64,
     timeouts: u32,
     /// The number of the last probe, until a request that was sent only once gets a response.
@@ -58,7 +62,9 @@ impl Requester {
             in_flight: BTreeMap::new(),
             lost: BTreeSet::new(),
             bytes: 0,
+            early: BTreeMap::new(),
             transmissions: 0,
+            answered: 0,
             timer_start: 0,
             timeouts: 0,
             probe: None,
@@ -70,15 +76,30 @@ impl Requester {
         self.open.values().next().map_or(self.next, |request| request.start)
     }
 
-    /// When the oldest request is repeated, if any is in flight.
+    /// When a request is repeated unless its response arrives, if any is in flight.
     pub fn deadline(&self) -> Option<u64> {
+        let oldest = &self.open[self.in_flight.values().next()?];
+        Some(self.probe_at()?.min(self.lost_at(oldest)))
+    }
+
+    /// When a request counts as lost because later ones were answered.
+    fn lost_at(&self, request: &Request) -> u64 {
+        match self.answered.saturating_sub(request.number) {
+            0 => u64::MAX,
+            1..REORDERING_MAX => request.sent_at.saturating_add(self.rtt.loss_delay_ns()),
+            _ => 0,
+        }
+    }
+
+    fn probe_at(&self) -> Option<u64> {
         let timeout = self.limits.timeout_ns(&self.rtt, self.timeouts);
         (!self.in_flight.is_empty()).then(|| self.timer_start.saturating_add(timeout))
     }
 
     /// Takes the next range to request. A new one has up to `length` positions before `end`, and its response has about `bytes`.
     pub fn next_request(&mut self, now: u64, end: u64, length: u64, bytes: u32) -> Option<Range<u64>> {
-        if self.deadline().is_some_and(|deadline| now >= deadline) {
+        self.mark_lost(now, 0);
+        if self.probe_at().is_some_and(|at| now >= at) {
             return self.on_timeout(now);
         }
         if self.bytes >= self.window.bytes() {
@@ -117,7 +138,7 @@ impl Requester {
     fn on_timeout(&mut self, now: u64) -> Option<Range<u64>> {
         if let Some(probe) = self.probe.filter(|probe| !self.in_flight.contains_key(probe)) {
             // The peer has answered the last probe, and nothing that was sent before it.
-            self.mark_lost(now, |request| request.number < probe);
+            self.mark_lost(now, probe);
         }
         (self.timer_start, self.timeouts) = (now, self.timeouts.saturating_add(1));
         if self.timeouts == PERSISTENT_TIMEOUTS && self.rtt.smoothed_ns().is_some() {
@@ -136,8 +157,11 @@ impl Requester {
         self.lost.remove(&end);
     }
 
-    fn mark_lost(&mut self, now: u64, is_lost: impl Fn(&Request) -> bool) {
-        while let Some(&end) = self.in_flight.values().next().filter(|end| is_lost(&self.open[end])) {
+    /// Marks the requests that are overdue, and all with a number below `before`.
+    fn mark_lost(&mut self, now: u64, before: u64) {
+        while let Some((&number, &end)) = self.in_flight.first_key_value()
+            && (number < before || now >= self.lost_at(&self.open[&end]))
+        {
             self.window.on_loss(now, self.open[&end].sent_at, self.bytes);
             self.withdraw(end);
             self.lost.insert(end);
@@ -151,19 +175,29 @@ impl Requester {
         (self.timer_start, self.timeouts) = (now, 0);
     }
 
-    /// A response holds these positions. Returns whether it continues any request, in which case the caller must keep it.
+    /// A response holds these positions. Returns whether it adds to an open request, in which case the caller must keep it.
     pub fn on_received(&mut self, now: u64, range: Range<u64>) -> bool {
         let (mut position, mut is_useful) = (range.start, false);
         while position < range.end
             && let Some((&end, request)) = self.open.range_mut(position + 1..).next()
         {
             position = end;
-            if !range.contains(&request.start) {
+            if request.start >= range.end {
+                break;
+            }
+            let start = request.start.max(range.start);
+            if self.early.get(&start).is_some_and(|known| *known >= range.end) {
                 continue;
             }
-            (request.start, is_useful) = (range.end, true);
+            self.early.insert(start, range.end);
+            let first = request.start;
+            while let Some((&start, &reach)) = self.early.range(first..=request.start.min(end - 1)).next() {
+                self.early.remove(&start);
+                request.start = request.start.max(reach);
+            }
+            is_useful = true;
             self.probe = self.probe.filter(|_| request.is_ambiguous);
-            if range.end >= end {
+            if request.start >= end {
                 self.complete(now, end);
             }
         }
@@ -179,11 +213,7 @@ impl Requester {
         let Some(done) = self.open.remove(&end) else { return };
         if !done.is_ambiguous {
             self.rtt.record(now.saturating_sub(done.sent_at));
-            let delay = self.rtt.loss_delay_ns();
-            self.mark_lost(now, |request| {
-                request.number + REORDERING_MAX <= done.number
-                    || (request.number < done.number && now.saturating_sub(request.sent_at) >= delay)
-            });
+            self.answered = self.answered.max(done.number);
         }
         // Two requests must fit, because the oldest one may be repeated every time, and then gives no sample.
         if !self.rtt.is_inflated() || self.window.bytes() <= done.bytes {

@@ -210,10 +210,27 @@ fn an_unused_window_does_not_grow() {
 }
 
 #[test]
+fn reordered_responses_complete_a_request() {
+    let mut requester = Requester::new(limits(), 0);
+    assert_eq!([0; 2].map(|now| requester.next_request(now, 8, 4, BYTES)), [Some(0..4), Some(4..8)]);
+    assert_eq!(
+        [6..8, 6..8, 3..5, 5..6].map(|range| requester.on_received(MS, range)),
+        [true, false, true, true]
+    );
+    assert_eq!(
+        (requester.received(), requester.deadline()),
+        (0, Some(MS * 9 / 8)),
+        "the first was overtaken"
+    );
+    assert!(requester.on_received(MS, 0..3));
+    assert_eq!((requester.received(), requester.deadline()), (8, None));
+}
+
+#[test]
 fn responses_that_nobody_requested_are_refused() {
     let mut requester = Requester::new(limits(), 10);
     assert_eq!(requester.next_request(0, 20, 100, BYTES), Some(10..20));
-    for range in [0..10, 10..10, 11..20, 20..30, u64::MAX - 1..u64::MAX] {
+    for range in [0..10, 10..10, 20..30, u64::MAX - 1..u64::MAX] {
         assert!(!requester.on_received(0, range));
     }
     assert!(requester.on_received(0, 5..25));

@@ -30,6 +30,8 @@ pub struct Election {
     has_vote: bool,
     /// The log that the view starts with, once it is known.
     start: Option<ViewStart>,
+    /// A follower's fetch that has timed out. The next attempt continues it, or a lossy path would never deliver a long log.
+    stalled_fetch: Option<Fetch>,
     /// When this replica left the last view or became free to vote, whichever is later.
     since: u64,
     /// While the next leader may be syncing its log, counted from its first message.
@@ -172,6 +174,7 @@ impl<M: StateMachine> Replica<M> {
         *election = Election {
             has_vote,
             start: None,
+            stalled_fetch: None,
             since,
             leader_syncs: 0..0,
             announce_at: ctx.now + ctx.config.resend_ns,
@@ -334,7 +337,9 @@ impl<M: StateMachine> Replica<M> {
             let _ = self.state.truncate(keep);
         }
         self.election.start = Some(start);
-        self.fetch = Some(Fetch::start(&mut self.ctx, donor, self.state.view(), keep, start.last_op, None));
+        let earlier = self.election.stalled_fetch.take();
+        self.fetch =
+            Some(Fetch::start(&mut self.ctx, donor, self.state.view(), keep, start.last_op, earlier));
         self.on_view_log_progress();
     }
 
@@ -417,7 +422,9 @@ impl<M: StateMachine> Replica<M> {
             return self.start_view_change(self.state.next_view());
         }
         election.extend(ctx);
-        self.fetch = None;
+        if let Some(fetch) = self.fetch.take().filter(|_| !state.is_own_view()) {
+            election.stalled_fetch = Some(fetch);
+        }
         if election.start.take().is_some() && state.is_own_view() {
             // The donor may have lost its log. The other voters repeat their votes.
             peers.activities().for_each(|activity| activity.vote = None);

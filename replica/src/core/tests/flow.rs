@@ -6,6 +6,7 @@ use super::*;
 use crate::core::config::WINDOW_BYTES_MAX;
 use crate::core::snapshot::SnapshotStream;
 use crate::core::transfer::{Chunk, ChunkResult, Download, Fetch};
+use crate::wire::peer::ViewStart;
 
 /// Keeps a leader of three busy for a second, while its followers acknowledge after these delays in milliseconds. Returns the committed
 /// ops and the batches that each follower was sent.
@@ -97,6 +98,25 @@ fn transfer(
             }
         }
     }
+}
+
+#[test]
+fn a_follower_continues_a_stalled_fetch() {
+    let (mut replica, view) = (follower(2, 3), View(1));
+    let start = ViewStart { origin: View(0), length: op(9), last_op: op(9), commit: op(0) };
+    from(&mut replica, 0, 1, PeerMessage::StartView { view, start });
+    replica.on_frozen(0, 0);
+    let payload = payload(&[(1, 1, &get())]);
+    from(
+        &mut replica,
+        0,
+        1,
+        PeerMessage::NewState { view, ordered_in: View(0), first: op(1), last: op(1), payload },
+    );
+    replica.on_tick(1000 * MS);
+    drain(&mut replica);
+    let actions = from(&mut replica, 1000 * MS, 1, PeerMessage::StartView { view, start });
+    assert_eq!(sent(&actions, 1), [&PeerMessage::GetState { view, after: op(1), upto: op(9) }]);
 }
 
 fn donor_of(ops: u64) -> Replica {

@@ -144,9 +144,9 @@ impl Fetch {
             self.fetched.entries.push(entry);
         }
         let have = self.have();
-        self.requester.on_received(ctx.now, if have > before { 0..have.0 } else { ops });
+        let is_new = self.requester.on_received(ctx.now, if have > before { 0..have.0 } else { ops });
         self.request(ctx);
-        have > before
+        is_new || have > before
     }
 
     /// The donor's log starts at `oldest`.
