@@ -199,7 +199,7 @@ impl World {
             1 => (1 << node, u32::MAX),
             _ => (1 << node | self.rng.u32(..), u32::MAX),
         };
-        let all = (1 << members) - 1;
+        let all = u32::MAX >> (32 - members);
         trace!(self, "cut: {:05b} from {:05b}, out {out}, back {back}", side & all, others & all);
         let is_in = |set: u32, node: usize| set >> node & 1 == 1;
         for from in (0..members).filter(|from| is_in(side, *from)) {

@@ -37,6 +37,7 @@ impl FakeReplica {
             sender: Some(ReplicaId(0)),
             incarnation: 1,
         };
+        let me = config.replicas.iter().position(|member| *member == address).unwrap() as u8;
         let stopped = Arc::clone(&stop);
         let thread = std::thread::spawn(move || {
             let mut store = KvStore::default();
@@ -51,8 +52,8 @@ impl FakeReplica {
                 count += 1;
                 let (status, leader, times) = match act {
                     Act::Ignore => continue,
-                    Act::Serve | Act::Forget => (ReplyStatus::Ok, 0, 1),
-                    Act::ServeTwice => (ReplyStatus::Ok, 0, 2),
+                    Act::Serve | Act::Forget => (ReplyStatus::Ok, me, 1),
+                    Act::ServeTwice => (ReplyStatus::Ok, me, 2),
                     Act::TurnDown(status, leader) => (status, leader, 1),
                 };
                 let mut result = Vec::new();
@@ -255,7 +256,8 @@ fn a_forgotten_write_is_an_error_and_the_run_goes_on() {
 
 #[test]
 fn hints_lead_to_the_leader() {
-    let ([first, second], config) = sockets();
+    let ([first, second], mut config) = sockets();
+    (config.timeouts.client_retry_ms, config.timeouts.request_timeout_ms) = (10_000, 60_000);
     let wrong = FakeReplica::start(first, &config, |_| Act::TurnDown(ReplyStatus::NotLeader, 1));
     let leader = FakeReplica::start(second, &config, |_| Act::Serve);
     assert_eq!(leader.address, config.replicas[1]);
