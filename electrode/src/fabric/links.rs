@@ -67,6 +67,10 @@ pub struct EmulatedLinks {
     relay: Option<JoinHandle<()>>,
 }
 
+// Only `drop` uses the thread handle. Released types that hold the links are unwind safe.
+impl std::panic::UnwindSafe for EmulatedLinks {}
+impl std::panic::RefUnwindSafe for EmulatedLinks {}
+
 impl Drop for EmulatedLinks {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
