@@ -36,6 +36,7 @@ pub mod testing;
 #[doc(hidden)]
 pub mod wire;
 
+pub use self::core::status::RoleName;
 pub use app::{App, Typed, pack, unpack};
 pub use client::membership::{Change, Member, Membership, MembershipError, Recovery, RecoveryError};
 pub use client::{Call, Client, RawClient, Reason, Ticket, WriteError};
@@ -44,7 +45,7 @@ pub use electrode::Choice;
 pub use machine::{
     ANSWER_BYTES_MAX, At, Changes, Ground, Halt, Image, Maker, RestoreError, StateMachine, Stats, Verb,
 };
-pub use node::driver::{Notice, Remedy};
+pub use node::driver::{DriverError, Notice, Remedy};
 pub use node::opening::OpenError;
 pub use node::{Admin, Health, NotSafe, Probes, ReloadError, TransferError};
 pub use node::{Builder, Group, Node, RawNode, Role, Status, Stopped, Watch};

@@ -16,6 +16,7 @@ use super::{Departure, Replica, ReplicaConfig, Role, VoteChange, Waits};
 use crate::machine::StateMachine;
 use crate::wire::batch::{self, BatchEntry};
 use crate::wire::compat;
+use crate::wire::info::Version;
 
 /// Settings.
 impl<M: StateMachine> Replica<M> {
@@ -54,9 +55,9 @@ impl<M: StateMachine> Replica<M> {
         self.donor.set_device_paces(device_paces);
     }
 
-    /// Tells the replica that version 0.1.0 cannot run with the group's configuration.
-    pub(crate) fn exclude_first_release(&mut self) {
-        self.handshake.exclude_first_release();
+    /// Tells the replica the oldest protocol version that can run with the group's configuration.
+    pub(crate) fn require_version(&mut self, version: Version) {
+        self.handshake.require_version(version);
     }
 
     /// Replaces the random secret of address validation, so that a simulation is deterministic.
@@ -215,7 +216,7 @@ impl<M: StateMachine> Replica<M> {
     /// Moves to the first view in which voters can change, which this replica also leads. From then on, hands over to another voter.
     pub(super) fn start_own_transfer(&mut self) {
         if self.leadership_transfer.as_ref().is_none_or(|transfer| transfer.is_own) {
-            let own = (!self.state.is_reconfigurable())
+            let own = (!self.state.view_version().has_dynamic_voters())
                 .then(|| compat::first_reconfigurable_view(self.ctx.config.me));
             self.transfer_to(own.or_else(|| self.successor_view(None)), true);
         }

@@ -170,6 +170,7 @@ impl<M: StateMachine> Replica<M> {
         }
         self.handshake.tick(&mut self.ctx, &self.state, &self.peers);
         self.open_when_formed();
+        self.upgrade_new_group();
         let Self { ctx, state, peers, .. } = self;
         self.donor.tick(ctx, state, peers);
         self.membership.tick(ctx, state);

@@ -217,4 +217,7 @@ pub enum Departure {
     /// Others have left it.
     #[error("other members started a view change")]
     Others,
+    /// A new group moves to the newest protocol version that all its members have.
+    #[error("the group is moving to protocol version 2")]
+    Upgrade,
 }

@@ -126,7 +126,7 @@ impl<M: StateMachine> Replica<M> {
                 self.leave_for(view, Departure::Restart);
             }
             _ => {
-                if state.is_reconfigurable() {
+                if state.view_version().has_dynamic_voters() {
                     // The member has to know whose responses count.
                     self.peers.send_info(ctx, state, from);
                 }

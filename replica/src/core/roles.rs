@@ -70,7 +70,7 @@ impl<M: StateMachine> Replica<M> {
 
     /// Moves to a view behind a frozen gate.
     pub(super) fn advance_view(&mut self, view: View) {
-        if !self.state.is_reconfigurable() && compat::is_reconfigurable(view) {
+        if !self.state.view_version().has_dynamic_voters() && compat::version_of(view).has_dynamic_voters() {
             // Learners can make promises from now on. Until now they could lose their storage unnoticed.
             for learner in self.peers.others().difference(ReplicaSet::all(self.ctx.config.members)).iter() {
                 self.handshake.forget(&mut self.ctx, &mut self.state, &mut self.peers, learner);

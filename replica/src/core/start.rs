@@ -13,9 +13,12 @@ use super::read::LeaseGrant;
 use super::service::Service;
 use super::snapshot::SnapshotError;
 use super::{
-    Action, Context, NEVER, News, Peers, Replica, ReplicaConfig, ReplicaConfigError, Role, State, Warning,
+    Action, Context, Departure, NEVER, News, Peers, Replica, ReplicaConfig, ReplicaConfigError, Role, State,
+    Warning,
 };
 use crate::machine::{Maker, StateMachine};
+use crate::wire::compat;
+use crate::wire::info::Version;
 
 /// What a replica remembers of its earlier lives.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -196,6 +199,19 @@ impl<M: StateMachine> Replica<M> {
         let has_leader = !state.is_own_view() && admitted.contains(state.leader());
         if has_leader || admitted.len() == ctx.config.members || ctx.now >= self.formation.deadline() {
             self.open_gate();
+        }
+    }
+
+    /// Moves a new group to version 2 if that is the newest that all members have. A leader of release 0.1.1 leaves it to its followers.
+    pub(super) fn upgrade_new_group(&mut self) {
+        if !self.state.is_normal() || !self.peers.take_initial_upgrade(&self.state) {
+            return;
+        }
+        let leader = self.state.leader();
+        if self.state.is_leader() {
+            self.start_own_transfer();
+        } else if !self.peers[leader].supports(Version::LATEST) {
+            self.leave_for(compat::first_reconfigurable_view(leader), Departure::Upgrade);
         }
     }
 

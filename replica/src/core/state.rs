@@ -326,12 +326,13 @@ impl State {
 
     /// The group's protocol version.
     pub fn version(&self) -> Version {
-        self.past.protocol_version.unwrap_or(compat::version_of(self.view))
+        self.past.protocol_version.unwrap_or(self.view_version())
     }
 
-    /// Whether the membership can change in the current view.
-    pub fn is_reconfigurable(&self) -> bool {
-        compat::is_reconfigurable(self.view)
+    /// The version whose election and ordering rules hold in the current view. All members of a view agree on it, whereas they learn the
+    /// group's version one by one. The leader starts a view of version 2 when the group first needs one (M5, M6).
+    pub fn view_version(&self) -> Version {
+        compat::version_of(self.view)
     }
 
     pub fn applied_voters(&self) -> Electorate {
@@ -367,12 +368,12 @@ impl State {
 
     /// Whether others may rely on a promise by `member`. Once voters can change, that is true of learners too (M4).
     pub fn may_have_promised(&self, member: ReplicaId) -> bool {
-        self.is_reconfigurable() || member.index() < self.founders
+        self.view_version().has_dynamic_voters() || member.index() < self.founders
     }
 
     /// Once voters can change, every member takes part, because it may be a voter without knowing it.
     pub fn takes_part_in_elections(&self) -> bool {
-        self.is_reconfigurable() || self.may_be_voter(self.me)
+        self.view_version().has_dynamic_voters() || self.may_be_voter(self.me)
     }
 
     /// The first view from `least` on whose leader is a voter other than `except`.
@@ -380,7 +381,8 @@ impl State {
         let mut views = (0..=MEMBERS_MAX as u64).map(|ahead| View(least.0.saturating_add(ahead)));
         let is_suitable = |view: &View| {
             let leader = self.leader_of(*view);
-            Some(leader) != except && (!compat::is_reconfigurable(*view) || self.voters().has(leader))
+            Some(leader) != except
+                && (!compat::version_of(*view).has_dynamic_voters() || self.voters().has(leader))
         };
         views.find(is_suitable).unwrap_or(least)
     }

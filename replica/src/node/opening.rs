@@ -205,7 +205,7 @@ impl Opened {
         };
         let mut replica = crate::core::Replica::start_with(endpoint.now_ns(), config, memory, machines)?;
         if group.durability == Durability::Process {
-            replica.exclude_first_release();
+            replica.require_version(crate::wire::info::Version::RECONFIGURATION);
         }
         if let Some(bytes) = state_bytes_max {
             replica.set_state_bytes_max(bytes);

@@ -179,7 +179,8 @@ impl StateFile {
         let Self { durability, lived, .. } = *self;
         let state =
             State { id, durability, lived, incarnation, born, view, last_normal_view, config_hash, met };
-        let schema = if compat::is_reconfigurable(state.view) { SCHEMA_CHANGEABLE } else { SCHEMA };
+        let schema =
+            if compat::version_of(state.view).has_dynamic_voters() { SCHEMA_CHANGEABLE } else { SCHEMA };
         checked::write(files, FILE, schema, &state)
     }
 }

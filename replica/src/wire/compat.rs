@@ -7,48 +7,54 @@ use super::info::{PeerInfo, Version};
 use super::peer::{PeerMessage, Vote};
 use super::voters::Electorate;
 
-/// Version 0.1.0 rotates the leadership among the initial voters, and rejects views as high as this one. A group jumps here before its first
-/// membership change or version-gated write. From here on, the leadership rotates among all possible IDs.
+/// The first view of protocol version 2. Release 0.1.0 rejects views as high as this one.
 pub const RECONFIGURABLE: View = View(1 << 40);
 
-/// Version 0.1.0 answers no handshake queries, so a peer that may run it is trusted after ignoring this many. Each is sent when the
-/// previous one was skipped, so only a long series of losses makes a newer version look like it.
-pub(crate) const QUERIES_MAX: u8 = 8;
-
-pub(crate) fn is_reconfigurable(view: View) -> bool {
-    view >= RECONFIGURABLE
+/// The oldest version that can take part in `view`. Release 0.1.1 has no other record of version 2, on the wire or on disk.
+pub(crate) fn version_of(view: View) -> Version {
+    if view >= RECONFIGURABLE { Version::RECONFIGURATION } else { Version::FIRST }
 }
 
+/// The view in which `leader` continues with version 2.
 pub(crate) const fn first_reconfigurable_view(leader: ReplicaId) -> View {
     View(RECONFIGURABLE.0 + leader.0 as u64)
 }
 
 /// The leader of a view, in a group with `members` initial voters.
 pub fn leader_of(view: View, members: usize) -> ReplicaId {
-    let turns = if is_reconfigurable(view) { MEMBERS_MAX } else { members };
+    let turns = if version_of(view).has_dynamic_voters() { MEMBERS_MAX } else { members };
     ReplicaId((view.0 % turns as u64) as u8)
 }
 
-/// Whether `view` is at most `ahead_max` views after `own`, or after the jump, which a new member in view 0 has missed.
+/// Whether `view` is at most `ahead_max` views after `own`, or after the move to version 2, which a new member in view 0 has missed.
 pub(super) fn is_reachable(view: View, own: View, ahead_max: u64) -> bool {
-    view.0 <= if is_reconfigurable(view) { own.max(RECONFIGURABLE) } else { own }.0.saturating_add(ahead_max)
+    let base = if version_of(view) > version_of(own) { RECONFIGURABLE } else { own };
+    view.0 <= base.0.saturating_add(ahead_max)
 }
 
-/// Version 0.1.0 knows only the vote that names no voters.
+/// Release 0.1.0 knows only the vote that names no voters.
 pub(crate) fn vote_message(view: View, vote: Vote, who: Electorate) -> PeerMessage {
-    if is_reconfigurable(view) {
-        PeerMessage::DoViewChangeAmong { view, vote, who }
-    } else {
-        PeerMessage::DoViewChange { view, vote }
+    match version_of(view) {
+        Version::FIRST => PeerMessage::DoViewChange { view, vote },
+        _ => PeerMessage::DoViewChangeAmong { view, vote, who },
     }
 }
 
 /// From this version on, a leader understands Nack, and sends its log to a lagging follower without a request for each portion.
 pub(crate) const STREAMS_LOG: Version = Version::REMOVAL;
 
-/// Release 0.1.1 stores no version. The jump in the view number is its only record of version 2.
-pub(crate) fn version_of(view: View) -> Version {
-    if is_reconfigurable(view) { Version::RECONFIGURATION } else { Version::FIRST }
+/// An older release shows itself only by what it leaves unanswered. Each handshake query is sent when the previous one was skipped, so
+/// only a long series of losses makes a newer release skip this many.
+pub(crate) const QUERIES_MAX: u8 = 8;
+
+/// Release 0.1.0 answers no handshake queries, so a peer that may run it is admitted once it has `skipped` enough of them.
+pub(crate) fn waives_query(peer: Version, skipped: u8) -> bool {
+    peer == Version::FIRST && skipped >= QUERIES_MAX
+}
+
+/// The oldest version that a member can run. Release 0.1.0 knows only initial voters.
+pub(crate) fn oldest_version_of_member(is_founder: bool) -> Version {
+    if is_founder { Version::FIRST } else { Version::RECONFIGURATION }
 }
 
 /// The messages that carry `info` to a peer that supports at least `version`. Release 0.1.1 has five in its place. Older releases
@@ -75,7 +81,7 @@ pub(crate) fn modernize(message: PeerMessage, founders: usize) -> PeerMessage {
         PeerMessage::Voters { who, members } => {
             (info.supported, info.voters) = (Version::RECONFIGURATION, Some((who, members)))
         }
-        PeerMessage::DoViewChange { view, vote } if !is_reconfigurable(view) => {
+        PeerMessage::DoViewChange { view, vote } if version_of(view) == Version::FIRST => {
             return PeerMessage::DoViewChangeAmong { view, vote, who: Electorate::founders(founders) };
         }
         _ => return message,

@@ -16,6 +16,16 @@ impl Version {
     /// Release 0.1.2 adds [`PeerInfo`], gap reports and the permanent removal of members.
     pub const REMOVAL: Self = Self(3);
     pub const LATEST: Self = Self::REMOVAL;
+
+    /// Whether the voters can change (M5). Every member then takes part in elections, and may lead (M4).
+    pub fn has_dynamic_voters(self) -> bool {
+        self >= Self::RECONFIGURATION
+    }
+
+    /// Whether the log may hold version-gated writes (M6).
+    pub fn has_gated_writes(self) -> bool {
+        self >= Self::RECONFIGURATION
+    }
 }
 
 impl Default for Version {

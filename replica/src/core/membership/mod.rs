@@ -134,7 +134,10 @@ impl Planner<'_> {
             return self.require_progress(member, voters, false).and(report(VoteChange::Possible));
         }
         // The first change starts a view that rules out a rollback, so a change that will be refused must not get that far.
-        if !self.state.is_reconfigurable() && !self.is_transferring && self.state.commit() > OpNumber(0) {
+        if !self.state.view_version().has_dynamic_voters()
+            && !self.is_transferring
+            && self.state.commit() > OpNumber(0)
+        {
             self.require_progress(member, voters, false)?;
         }
         self.require_settled_view()?;
@@ -178,7 +181,10 @@ impl Planner<'_> {
 
     /// Removes a member for good. A voter is demoted first, and stays reachable until that has committed (M9).
     pub fn remove(mut self, member: ReplicaId, address: Option<SocketAddr>) -> Plan {
-        let Some(address) = address else { return report(VoteChange::Refused(Obstacle::Unknown(member))) };
+        let next = self.ctx.config.everybody();
+        let Some(address) = address else {
+            return report(VoteChange::Refused(Obstacle::NotNext { member, next }));
+        };
         refuse_if(self.state.version() < Version::REMOVAL, Obstacle::OldVersion(self.state.version().0))?;
         let voters = self.state.voters();
         if (voters.has(member) || voters.since > self.state.commit()) && !self.ctx.planted(Plant::V3) {
@@ -253,7 +259,7 @@ impl Planner<'_> {
         if let Some(to) = others.find(|other| voters.contains(member) && !self.peers[*other].knows(member)) {
             self.ctx.send_hello(to);
             wait_if(self.state.past().places.get(member).is_some(), Waits::Commit)?;
-            wait_if(is_new && self.state.is_reconfigurable(), Waits::Others)?;
+            wait_if(is_new && self.state.view_version().has_dynamic_voters(), Waits::Others)?;
             return report(VoteChange::Refused(Obstacle::Stranger { member, to }));
         }
         let healthy = self.responsive().iter().filter(|other| *other == member || self.lag(*other) == 0);
@@ -317,7 +323,7 @@ impl Planner<'_> {
     /// The view must allow changes, and must have committed an op of its own (M2).
     fn require_settled_view(&mut self) -> Plan<()> {
         wait_if(self.is_transferring, Waits::View)?;
-        if !self.state.is_reconfigurable() {
+        if !self.state.view_version().has_dynamic_voters() {
             return Err(Blocked::Transfer(Waits::View));
         }
         if self.state.last_op() == self.inherited && !self.pipeline.has_queued() {

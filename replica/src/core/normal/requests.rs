@@ -122,7 +122,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     fn serve_write(&mut self, caller: Caller, command: &[u8]) -> bool {
-        if !self.state.is_reconfigurable() && self.service.machine().is_recent(command) {
+        if !self.state.view_version().has_gated_writes() && self.service.machine().is_recent(command) {
             self.upgrade_for(caller);
             return false;
         }
@@ -142,7 +142,7 @@ impl<M: StateMachine> Replica<M> {
         false
     }
 
-    /// Version 0.1.0 would apply a version-gated write as an error and diverge, so the group first moves to a view that excludes it.
+    /// A member of version 1 would apply a version-gated write as an error and diverge, so the group first moves to a view that excludes it.
     /// At protocol version 1, every member that was ever met has to support that first.
     fn upgrade_for(&mut self, caller: Caller) {
         let unconfirmed = self

@@ -80,9 +80,9 @@ struct Query<T> {
 }
 
 impl<T> Query<T> {
-    /// Whether the query has to be sent again. A peer that `may_be_silent` is trusted once it has skipped enough of them.
-    fn repeat(&mut self, greeting: Greeting, may_be_silent: bool) -> bool {
-        let is_open = self.response.is_none() && (self.skipped < QUERIES_MAX || !may_be_silent);
+    /// Whether the query has to be sent again to a peer that supports at least `version`.
+    fn repeat(&mut self, greeting: Greeting, version: Version) -> bool {
+        let is_open = self.response.is_none() && !compat::waives_query(version, self.skipped);
         self.skipped = self.skipped.saturating_add((is_open && greeting.is_welcome).into());
         is_open
     }
@@ -113,10 +113,10 @@ pub struct Handshake {
     hello_interval_ns: u64,
     /// The group has started, although this replica may not have met all initial voters.
     group_exists: bool,
-    /// A peer has mentioned a view in which voters can change.
-    group_is_reconfigurable: bool,
-    /// Version 0.1.0 cannot run with the group's configuration.
-    excludes_first_release: bool,
+    /// The highest version of a view that a peer has mentioned.
+    observed_version: Version,
+    /// The oldest version that can run with the group's configuration.
+    required_version: Version,
     /// The last op that all members held. It is committed, so an intact log still covers it.
     stable: OpNumber,
     /// This replica knows that its log was incomplete.
@@ -129,15 +129,15 @@ impl Handshake {
             hello_at: ctx.now,
             hello_interval_ns: ctx.config.hello_ns,
             group_exists,
-            group_is_reconfigurable: false,
-            excludes_first_release: false,
+            observed_version: Version::FIRST,
+            required_version: Version::FIRST,
             stable: OpNumber(0),
             was_rolled_back: ctx.config.past.forgot(),
         }
     }
 
-    pub fn exclude_first_release(&mut self) {
-        self.excludes_first_release = true;
+    pub fn require_version(&mut self, version: Version) {
+        self.required_version = version;
     }
 
     pub fn on_stable(&mut self, op: OpNumber) {
@@ -147,7 +147,7 @@ impl Handshake {
     /// An admitted peer has sent something about `view`, which `proves_start` of the group or only asks about it.
     pub fn observe(&mut self, view: Option<View>, proves_start: bool) {
         self.group_exists |= proves_start;
-        self.group_is_reconfigurable |= view.is_some_and(compat::is_reconfigurable);
+        self.observed_version = self.observed_version.max(compat::version_of(view.unwrap_or_default()));
     }
 
     /// Whether a message is from or for a learner, although it concerns only voters (L13).
@@ -159,8 +159,8 @@ impl Handshake {
         message: &PeerMessage,
     ) -> bool {
         let [by_voter, to_voter] = message.among_voters();
-        let all_take_part = self.group_is_reconfigurable
-            || compat::is_reconfigurable(message.view().unwrap_or_default().max(state.view()));
+        let version = compat::version_of(message.view().unwrap_or_default().max(state.view()));
+        let all_take_part = self.observed_version.max(version).has_dynamic_voters();
         (by_voter && !state.may_be_voter(from) || to_voter && !state.may_be_voter(ctx.config.me))
             && (!all_take_part || matches!(message, PeerMessage::Refused { .. }))
     }
@@ -168,7 +168,7 @@ impl Handshake {
     /// Whether a quorum may start a view. A group that is new to them may be an old one whose other members are down (D6), so the first
     /// start needs all initial voters. Once voters can change, initial voters without state only follow.
     pub fn may_start(&self, ctx: &Context, state: &State, peers: &Peers) -> bool {
-        !(self.group_is_reconfigurable && state.role() == Role::Forming)
+        !(self.observed_version.has_dynamic_voters() && state.role() == Role::Forming)
             && (!ctx.config.begins_with_all || self.group_exists || peers.unmet_founders(ctx).is_empty())
     }
 
@@ -247,11 +247,11 @@ impl Handshake {
         false
     }
 
-    /// Whether the sender may run version 0.1.0, which answers no queries and knows only initial voters.
-    fn may_be_silent(&self, ctx: &Context, state: &State, peers: &mut Peers, greeting: Greeting) -> bool {
-        !(self.excludes_first_release || self.group_is_reconfigurable || state.version() > Version::FIRST)
-            && ctx.config.votes(greeting.from)
-            && peers[greeting.from].reports(greeting.incarnation).capabilities.supported == Version::FIRST
+    /// The oldest version that the sender can be running.
+    fn sender_version(&self, ctx: &Context, state: &State, peers: &mut Peers, greeting: Greeting) -> Version {
+        let of_group = state.version().max(self.required_version).max(self.observed_version);
+        let reported = peers[greeting.from].reports(greeting.incarnation).capabilities.supported;
+        of_group.max(reported).max(compat::oldest_version_of_member(ctx.config.votes(greeting.from)))
     }
 
     fn check_cluster_id(
@@ -265,8 +265,8 @@ impl Handshake {
         if state.past().founding() == 0 || ctx.planted(Plant::P16) {
             return true;
         }
-        let may_be_silent = self.may_be_silent(ctx, state, peers, greeting);
-        if peers[from].reports(incarnation).queries.cluster.repeat(greeting, may_be_silent) {
+        let version = self.sender_version(ctx, state, peers, greeting);
+        if peers[from].reports(incarnation).queries.cluster.repeat(greeting, version) {
             ctx.send(from, PeerMessage::Founding { number: state.past().founding(), answers: 0, asks: true });
             ctx.send_hello(from);
             return false;
@@ -297,8 +297,12 @@ impl Handshake {
         {
             return true;
         }
-        let may_be_silent = !replaces && self.may_be_silent(ctx, state, peers, greeting);
-        let is_open = peers[from].reports(incarnation).queries.rollback.repeat(greeting, may_be_silent);
+        let version = if replaces {
+            Version::RECONFIGURATION
+        } else {
+            self.sender_version(ctx, state, peers, greeting)
+        };
+        let is_open = peers[from].reports(incarnation).queries.rollback.repeat(greeting, version);
         if is_open {
             let held = peers.acked(from).max(self.stable);
             ctx.send(from, PeerMessage::Met { incarnation, life: last, in_view: state.view(), held });
@@ -520,7 +524,7 @@ impl Peers {
         }
         let members = self.matching(|peer| peer.identity.is_foreign);
         // The voters of an old log may have been replaced, so then it takes a majority of all members.
-        let is_outvoted = match state.is_reconfigurable() {
+        let is_outvoted = match state.view_version().has_dynamic_voters() {
             true => 2 * members.len() > self.iter().count(),
             false => !state.voters().is_quorum(state.voters().voters().difference(members)),
         };

@@ -168,6 +168,18 @@ impl Peers {
         }
     }
 
+    /// Whether this is a new group whose newest common version is 2 (M8). That takes a view change, in which members without a log take
+    /// no part, so the answer is given once, after the first commit.
+    pub fn take_initial_upgrade(&mut self, state: &State) -> bool {
+        let common =
+            |peers: &Self| peers.others().iter().map(|id| peers[id].admitted.capabilities.supported).min();
+        state.commit() > OpNumber(0)
+            && std::mem::take(&mut self.awaits_first_commit)
+            && self.is_new(state)
+            && state.version() == Version::FIRST
+            && common(self) == Some(Version::RECONFIGURATION)
+    }
+
     /// Stores and announces the latest protocol version.
     pub fn upgrade(&self, ctx: &mut Context, state: &mut State) {
         if state.version() < Version::LATEST {

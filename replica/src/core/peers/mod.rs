@@ -125,12 +125,15 @@ pub struct Peers {
     check_liveness_at: u64,
     /// This incarnation started without stored state.
     started_empty: bool,
+    /// This replica is an initial voter of a new group, and has not seen the first op commit.
+    pub(super) awaits_first_commit: bool,
 }
 
 impl Peers {
     pub fn new(ctx: &Context, started_empty: bool) -> Self {
         Self {
             started_empty,
+            awaits_first_commit: started_empty && ctx.config.votes(ctx.config.me),
             me: ctx.config.me,
             records: (0..ctx.config.everybody()).map(|index| Peer::new(ctx, index)).collect(),
             unlisted: Peer::new(ctx, usize::MAX),

@@ -270,7 +270,7 @@ fn what_is_given_up_is_said_and_so_is_a_copy_that_is_found_out_too_late() {
 fn a_member_that_cannot_run_the_first_release_has_to_answer() {
     let proofs: [fn(&mut Replica, u8); 3] = [
         |replica, _| replica.state.set_view(CHANGEABLE),
-        |replica, _| replica.exclude_first_release(),
+        |replica, _| replica.require_version(crate::wire::info::Version::RECONFIGURATION),
         |replica, peer| {
             let voters = PeerMessage::Voters { who: Electorate::founders(5), members: 5 };
             replica.on_peer_message(0, id(peer), LIFE, voters);

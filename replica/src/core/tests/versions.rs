@@ -9,6 +9,7 @@ fn members(ids: &[u8]) -> ReplicaSet {
 
 fn started(learners: usize, old: &[u8]) -> Network {
     let mut network = Network { old: members(old), ..Network::new(3, learners) };
+    old.iter().for_each(|old| network.replicas[usize::from(*old)].peers.awaits_first_commit = false);
     network.run(500);
     network
 }
@@ -52,10 +53,18 @@ impl Network {
     }
 }
 
-fn gated_write() -> Vec<u8> {
+fn encoded(command: Command<'_>) -> Vec<u8> {
     let mut bytes = Vec::new();
-    Command::SetAnew { key: b"k", value: b"v" }.encode(&mut bytes).unwrap();
+    command.encode(&mut bytes).unwrap();
     bytes
+}
+
+fn plain_write() -> Vec<u8> {
+    encoded(Command::Set { key: b"k", value: b"v" })
+}
+
+fn gated_write() -> Vec<u8> {
+    encoded(Command::SetAnew { key: b"k", value: b"v" })
 }
 
 #[test]
@@ -68,6 +77,30 @@ fn a_new_group_takes_gated_writes_with_one_member_down_and_the_others_restarted(
         network.run(2000);
         assert_eq!(network.write(&gated_write()), status);
     }
+}
+
+#[test]
+fn a_new_group_with_release_0_1_1_moves_to_version_2_after_its_first_op() {
+    for old in [0, 2] {
+        let mut network = started(0, &[old]);
+        assert_eq!(network.write(&plain_write()), ReplyStatus::Ok);
+        network.run(1000);
+        assert_eq!(network.versions(), [2; 3]);
+        network.down = members(&[2]);
+        (0..2).for_each(|member| network.restart(member));
+        network.run(2000);
+        assert_eq!(network.write(&gated_write()), ReplyStatus::Ok);
+    }
+}
+
+#[test]
+fn a_group_with_data_stays_at_version_1_when_its_last_member_appears() {
+    let mut network = Network { old: members(&[2]), down: members(&[3]), ..Network::new(3, 1) };
+    network.run(500);
+    assert_eq!(network.write(&plain_write()), ReplyStatus::Ok);
+    network.down = ReplicaSet::EMPTY;
+    network.run(3000);
+    assert_eq!((network.write(&plain_write()), network.versions()), (ReplyStatus::Ok, vec![1; 4]));
 }
 
 #[test]
