@@ -26,6 +26,8 @@
 
 mod comparison;
 mod group;
+#[cfg(feature = "openraft")]
+mod raft;
 mod site;
 
 pub mod frames;

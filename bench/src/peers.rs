@@ -8,13 +8,18 @@
 //! | `omnipaxos-ebpf` | the same node on the kernel's fast path |
 //! | `omnipaxos-plain` | the same node over plain UDP: a system call for each datagram, out and in |
 //! | `etcd` | the server as Debian packs it, over gRPC (`peers/etcd.rs`, feature `etcd`) |
+//! | `openraft` | a store on that library, with pipelined replication over TCP (`peers/openraft.rs`, feature `openraft`) |
 //!
 //! Within one repeat the systems run back to back, in turning order, and a ratio is the median over such pairs
 //! ([`ratio`]).
 
 #[cfg(feature = "etcd")]
 pub mod etcd;
+#[cfg(feature = "openraft")]
+pub mod openraft;
 pub mod ratio;
+#[cfg(any(feature = "etcd", feature = "openraft"))]
+pub mod server;
 pub mod table;
 
 use std::path::PathBuf;
@@ -46,6 +51,8 @@ pub enum System {
     OmnipaxosPlain,
     /// etcd.
     Etcd,
+    /// openraft with pipelined replication over TCP.
+    Openraft,
 }
 
 impl System {
@@ -57,6 +64,7 @@ impl System {
             Self::Omnipaxos => "omnipaxos",
             Self::OmnipaxosEbpf => "omnipaxos-ebpf",
             Self::OmnipaxosPlain => "omnipaxos-plain",
+            Self::Openraft => "openraft",
             Self::Etcd => "etcd",
         }
     }
@@ -66,6 +74,7 @@ impl System {
         match self {
             Self::Ebpf | Self::Udp => "paxos-demo",
             Self::Omnipaxos | Self::OmnipaxosEbpf | Self::OmnipaxosPlain => "omnipaxos_node",
+            Self::Openraft => "openraft_node",
             Self::Etcd => "etcd",
         }
     }
@@ -74,7 +83,7 @@ impl System {
     fn batch(self, asked: Batch) -> Batch {
         match self {
             Self::Ebpf | Self::Udp => asked,
-            Self::Omnipaxos | Self::OmnipaxosEbpf | Self::OmnipaxosPlain | Self::Etcd => {
+            Self::Omnipaxos | Self::OmnipaxosEbpf | Self::OmnipaxosPlain | Self::Etcd | Self::Openraft => {
                 Batch(Batching::Auto)
             }
         }
@@ -87,7 +96,7 @@ impl System {
                 Self::Ebpf | Self::OmnipaxosEbpf => BackendChoice::Ebpf,
                 Self::Udp | Self::Omnipaxos => BackendChoice::Udp,
                 Self::OmnipaxosPlain => BackendChoice::UdpSendto,
-                Self::Etcd => BackendChoice::Auto,
+                Self::Etcd | Self::Openraft => BackendChoice::Auto,
             },
             setting: Setting {
                 reads: shape.reads,
@@ -216,6 +225,10 @@ pub fn note(system: System) -> Option<&'static str> {
         System::OmnipaxosPlain => Some(
             "omnipaxos-plain: the same node over plain UDP, a system call for each datagram that is sent or received; \
              messages share datagrams as in `omnipaxos`.",
+        ),
+        System::Openraft => Some(
+            "openraft: pipelined replication over TCP, and lease reads. With durability `disk` it syncs its log with \
+             group commit; otherwise the log is in memory. It writes no snapshots to disk and does not deduplicate requests.",
         ),
         System::Etcd => Some(
             "etcd: does more work. It uses gRPC over TCP, keeps versions, and writes a log with fsync (to \

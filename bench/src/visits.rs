@@ -111,7 +111,7 @@ impl System {
         match self {
             Self::Ebpf | Self::Udp => None,
             Self::Openraft => Some(
-                "openraft: log and state in memory; one TCP connection per pair of members; each member on \
+                "openraft: log and state in memory; pipelined replication over TCP; each member on \
                  its own virtual host, as with ebpf and udp.",
             ),
             Self::OpenraftMemory => Some(

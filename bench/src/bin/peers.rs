@@ -41,7 +41,7 @@ struct Args {
         long,
         value_enum,
         value_delimiter = ',',
-        default_value = "ebpf,udp,omnipaxos,omnipaxos-ebpf,omnipaxos-plain,etcd"
+        default_value = "ebpf,udp,omnipaxos,omnipaxos-ebpf,omnipaxos-plain,etcd,openraft"
     )]
     systems: Vec<System>,
     /// Requests per Prepare in Electrode: 1 or auto. The other systems use their own batching.
@@ -50,13 +50,13 @@ struct Args {
     /// Value size in bytes, up to 1 MiB.
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(..=VALUE_BYTES_MAX as i64))]
     payload_bytes: u32,
-    /// Durability of Electrode. With `disk`, etcd keeps its log on the same disk, in $TMPDIR; otherwise on tmpfs.
+    /// Durability of Electrode. With `disk`, etcd and openraft sync their logs to the same disk, in $TMPDIR.
     #[arg(long, value_enum, default_value_t)]
     durability: Durability,
     /// Percentage of requests that are reads [default: one in eight].
     #[arg(long, value_name = "PERCENT", value_parser = clap::value_parser!(u8).range(0..=100))]
     reads: Option<u8>,
-    /// MTU between the members. Above 1500, all systems except etcd send jumbo frames.
+    /// MTU between the members. Above 1500, all systems except etcd and openraft send jumbo frames.
     #[arg(long, value_name = "BYTES", default_value_t = 1500, value_parser = clap::value_parser!(u32).range(1500..=9000))]
     mtu: u32,
     /// Write the report to this file.
@@ -75,6 +75,9 @@ struct ReportedRun {
     traffic: Traffic,
     durability: Durability,
     links: LinkArgs,
+    /// Measured once, before the first run.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    raw_disk: Option<RawDisk>,
 }
 
 fn main() -> ExitCode {
@@ -99,9 +102,12 @@ fn compare(args: &Args) -> Result<u8, Error> {
     notes.extend(jumbo(args.mtu).map(|mtu| format!("The MTU between the members is {mtu}.")));
     notes.extend(args.reads.map(|percent| format!("{percent}% of the requests are reads.")));
     notes.extend(args.links.is_emulated().then(|| args.links.to_string()));
-    if args.durability == Durability::Disk {
-        notes.push(RawDisk::measure(args.replicas.into(), args.seconds)?.to_string());
-    }
+    #[cfg(feature = "etcd")]
+    notes.extend(systems.contains(&System::Etcd).then(peers::etcd::version).flatten());
+    let raw_disk = (args.durability == Durability::Disk)
+        .then(|| RawDisk::measure(args.replicas.into(), args.seconds))
+        .transpose()?;
+    notes.extend(raw_disk.as_ref().map(RawDisk::to_string));
     notes.iter().for_each(|note| println!("{note}"));
 
     let mut progress = Progress::new(systems.len() * args.clients.len() * usize::from(args.repeat));
@@ -123,8 +129,9 @@ fn compare(args: &Args) -> Result<u8, Error> {
             for system in versus::turned(&systems, repeat) {
                 let title = format!("{}, clients: {clients}", system.as_str());
                 progress.begin(&title);
-                let problems = if system == System::Etcd {
-                    let (run, outcome, bytes) = etcd(&shape, args, repeat, &stop)?;
+                let problems = if matches!(system, System::Etcd | System::Openraft) {
+                    let (run, outcome, bytes) = measure_server(system, &shape, args, repeat, &stop)
+                        .map_err(|error| format!("{}: {error}", system.as_str()))?;
                     traffic.push((title, bytes));
                     progress.end(&format!("{:.0} requests/s", run.throughput_rps));
                     checked += outcome.checked;
@@ -159,6 +166,7 @@ fn compare(args: &Args) -> Result<u8, Error> {
         traffic,
         durability,
         links,
+        raw_disk,
     });
     let report = versus::Report { schema, host, notes, runs: runs.collect(), ratios };
     Ok(report.publish(&traffic::summary(&traffic), args.json.as_deref(), errors, checked)?)
@@ -177,32 +185,46 @@ fn program(system: System) -> Result<PathBuf, Error> {
     if path.exists() {
         return Ok(path);
     }
-    Err(format!("{} is missing: cargo build --release -p paxos-demo -p bench", path.display()).into())
+    Err(format!("{} is missing: scripts/bench --peers builds it", path.display()).into())
 }
 
 /// Why a system cannot be measured here.
-#[cfg(feature = "etcd")]
 fn obstacle(system: System) -> Option<String> {
-    if system == System::Etcd { peers::etcd::obstacle() } else { None }
+    let is_built = match system {
+        #[cfg(feature = "etcd")]
+        System::Etcd => return peers::etcd::obstacle(),
+        System::Openraft => cfg!(feature = "openraft"),
+        _ => system != System::Etcd,
+    };
+    (!is_built).then(|| format!("this was built without the feature `{}`", system.as_str()))
 }
 
-/// Why a system cannot be measured here.
-#[cfg(not(feature = "etcd"))]
-fn obstacle(system: System) -> Option<String> {
-    (system == System::Etcd).then(|| "this was built without the feature `etcd`".to_owned())
-}
-
-#[cfg(feature = "etcd")]
-fn etcd(
+#[cfg_attr(
+    not(any(feature = "etcd", feature = "openraft")),
+    allow(unused_variables, clippy::match_single_binding)
+)]
+fn measure_server(
+    system: System,
     shape: &Shape,
     args: &Args,
     repeat: usize,
     stop: &Stop,
 ) -> Result<(PeerRun, peers::Checked, Traffic), Error> {
-    Ok(peers::etcd::measure_on(shape, args.durability, &args.links, repeat, stop)?)
-}
-
-#[cfg(not(feature = "etcd"))]
-fn etcd(_: &Shape, _: &Args, _: usize, _: &Stop) -> Result<(PeerRun, peers::Checked, Traffic), Error> {
-    unreachable!("it has an obstacle")
+    let on_disk = args.durability == Durability::Disk;
+    match system {
+        #[cfg(feature = "etcd")]
+        System::Etcd => {
+            Ok(peers::server::measure(&peers::etcd::Etcd { on_disk }, shape, &args.links, repeat, stop)?)
+        }
+        #[cfg(feature = "openraft")]
+        System::Openraft => {
+            let server = peers::openraft::Openraft {
+                program: program(system)?,
+                on_disk,
+                payload_bytes: shape.payload_bytes,
+            };
+            Ok(peers::server::measure(&server, shape, &args.links, repeat, stop)?)
+        }
+        _ => unreachable!("it has an obstacle"),
+    }
 }

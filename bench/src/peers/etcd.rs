@@ -4,82 +4,26 @@
 //! versions of every key, and a log with fsync. The log is on a private tmpfs, or with durability `disk` on the same disk
 //! as ours. The client asks the leader, as ours does; its reads are linearizable, which is etcd's default.
 
-mod load;
-mod members;
 mod rpc;
 
-use std::io;
-use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::net::IpAddr;
+use std::path::Path;
+use std::process::Command;
 
-use electrode::fabric::{Fabric, FabricConfig, FabricError};
-use paxos_demo::bench::traffic::{self, Traffic};
-use paxos_demo::bench::under_load::WARM_UP;
 use paxos_demo::cli::LinkArgs;
-use paxos_demo::config::{Batching, Durability};
-use paxos_demo::measure::MachineCpu;
-use paxos_demo::report::{Batch, Latency, round};
 use paxos_demo::stop::Stop;
-use paxos_demo::workload::{Control, Phase};
 
-use self::load::Outcome;
-use self::members::Members;
+pub use super::server::ServerError as EtcdError;
+use super::server::{self, ClientError, Server};
 use super::{Checked, PeerRun, Shape, System};
 
 /// The server's program.
 const PROGRAM: &str = "etcd";
-/// How long a group may take to have a leader: an election takes a second or two.
-const READY_TIMEOUT: Duration = Duration::from_secs(30);
-/// How often the members are looked after.
-const GLANCE: Duration = Duration::from_millis(100);
-
-/// Why a run could not be made.
-#[derive(Debug, thiserror::Error)]
-pub enum EtcdError {
-    /// No virtual hosts.
-    #[error(transparent)]
-    Fabric(#[from] FabricError),
-    /// The system refused something.
-    #[error("cannot {action}: {source}")]
-    System {
-        /// What was tried.
-        action: &'static str,
-        /// What the system said.
-        source: io::Error,
-    },
-    /// A member ended.
-    #[error("etcd member {id} exited with {status}; its log:\n{log}")]
-    Died {
-        /// Its index.
-        id: usize,
-        /// How it ended.
-        status: std::process::ExitStatus,
-        /// The end of its log.
-        log: String,
-    },
-    /// The group has no leader.
-    #[error("the etcd group has no leader after {waited_s} s ({reason}); log of member 0:\n{log}")]
-    NotReady {
-        /// How long it was waited for.
-        waited_s: u64,
-        /// The last answer.
-        reason: String,
-        /// The end of a log.
-        log: String,
-    },
-    /// The client cannot talk to the leader.
-    #[error("etcd client: {0}")]
-    Client(#[from] rpc::RpcError),
-    /// The user does not want it any more.
-    #[error("interrupted")]
-    Interrupted,
-}
-
-impl EtcdError {
-    fn system(action: &'static str) -> impl FnOnce(io::Error) -> Self {
-        move |source| Self::System { action, source }
-    }
-}
+const CLIENT_PORT: u16 = 2379;
+const PEER_PORT: u16 = 2380;
+/// Mounts a tmpfs where only this process sees it, and becomes the server. `/dev/shm` is there on any Linux, and what
+/// lies in it elsewhere is not touched: the mount is in a mount namespace of its own, and goes with the process.
+const ON_TMPFS: &str = "mount -t tmpfs tmpfs /dev/shm && exec \"$@\"";
 
 /// Why etcd cannot be measured here.
 pub fn obstacle() -> Option<String> {
@@ -88,120 +32,68 @@ pub fn obstacle() -> Option<String> {
     (!installed).then(|| "it is not installed (Debian's package etcd-server)".to_owned())
 }
 
-/// Starts a group, loads it, checks every answer and removes it.
+/// The first line of `etcd --version`.
+pub fn version() -> Option<String> {
+    let output = Command::new(PROGRAM).arg("--version").output().ok()?;
+    String::from_utf8_lossy(&output.stdout).lines().next().map(str::to_owned)
+}
+
+/// Calls [`server::measure`] with a log on tmpfs and plain links.
 pub fn measure(shape: &Shape, repeat: usize, stop: &Stop) -> Result<(PeerRun, Checked), EtcdError> {
-    measure_on(shape, Durability::Memory, &LinkArgs::default(), repeat, stop)
+    server::measure(&Etcd { on_disk: false }, shape, &LinkArgs::default(), repeat, stop)
         .map(|(run, checked, _)| (run, checked))
 }
 
-/// Like [`measure`], with this durability and these links between the members.
-pub fn measure_on(
-    shape: &Shape,
-    durability: Durability,
-    links: &LinkArgs,
-    repeat: usize,
-    stop: &Stop,
-) -> Result<(PeerRun, Checked, Traffic), EtcdError> {
-    let fabric = Fabric::new(FabricConfig { hosts: shape.replicas + 1, ..FabricConfig::default() })?;
-    let _links = links.apply(&fabric, shape.replicas)?;
-    let mut members = Members::start(&fabric, shape.replicas, durability == Durability::Disk)?;
-    let client_host = fabric.host(shape.replicas).netns();
-    let leader = await_leader(&mut members, |addresses| client_host.run(|| rpc::leader(addresses)), stop)?;
-
-    let sent_before = traffic::between_replicas(&fabric)?;
-    let control = Arc::new(Control::default());
-    let (window, outcome) = std::thread::scope(|scope| {
-        let generator = scope.spawn(|| client_host.run(|| load::run(&leader, shape, Arc::clone(&control))));
-        let window = watch(&mut members, &control, Duration::from_secs_f64(shape.seconds), stop);
-        control.enter(if window.is_ok() { Phase::Drain } else { Phase::Abort });
-        let outcome = generator.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
-        let window = window?;
-        Ok::<_, EtcdError>((window, outcome??))
-    })?;
-    let (run, checked) = report(shape, repeat, &window, &outcome);
-    let traffic = Traffic::new(
-        run.throughput_rps * shape.payload_bytes as f64,
-        Some(traffic::between_replicas(&fabric)?.saturating_sub(sent_before)),
-        control.written_bytes() * (shape.replicas as u64 - 1),
-    );
-    Ok((run, checked, traffic))
+/// The settings of an etcd group.
+pub struct Etcd {
+    /// Whether the log is on disk instead of tmpfs.
+    pub on_disk: bool,
 }
 
-/// Address of the leader, once there is one and all members know it.
-fn await_leader(
-    members: &mut Members,
-    ask: impl Fn(&[String]) -> Result<Result<String, rpc::RpcError>, FabricError>,
-    stop: &Stop,
-) -> Result<String, EtcdError> {
-    let start = Instant::now();
-    loop {
-        members.check_alive()?;
-        let reason = match ask(members.addresses())? {
-            Ok(leader) => return Ok(leader),
-            Err(error) => error.to_string(),
-        };
-        if start.elapsed() > READY_TIMEOUT {
-            let waited_s = start.elapsed().as_secs();
-            return Err(EtcdError::NotReady { waited_s, reason, log: members.log_tail(0) });
+impl Server for Etcd {
+    const SYSTEM: System = System::Etcd;
+    type Session = rpc::Client;
+
+    fn command(&self, hosts: &[IpAddr], id: usize, data: &Path) -> Command {
+        let cluster: Vec<_> =
+            (0..).zip(hosts).map(|(id, host)| format!("m{id}={}", url(*host, PEER_PORT))).collect();
+        let mut command = Command::new(if self.on_disk { PROGRAM } else { "unshare" });
+        if self.on_disk {
+            command.arg("--data-dir").arg(data);
+        } else {
+            command.args(["--mount", "--propagation", "private", "sh", "-c", ON_TMPFS, "sh", PROGRAM]);
+            command.arg("--data-dir=/dev/shm/etcd");
         }
-        if stop.sleep(GLANCE) {
-            return Err(EtcdError::Interrupted);
+        command.arg(format!("--name=m{id}"));
+        for (option, port) in [("client", CLIENT_PORT), ("peer", PEER_PORT)] {
+            command.arg(format!("--listen-{option}-urls={}", url(hosts[id], port)));
         }
+        command.arg(format!("--advertise-client-urls={}", url(hosts[id], CLIENT_PORT)));
+        command.arg(format!("--initial-advertise-peer-urls={}", url(hosts[id], PEER_PORT)));
+        command.arg(format!("--initial-cluster={}", cluster.join(",")));
+        command.args(["--initial-cluster-state=new", "--logger=zap", "--log-level=warn"]);
+        // What the caller's environment says of another etcd is not for this one.
+        command.env_clear().envs(std::env::vars_os().filter(|(name, _)| name == "PATH"));
+        command
+    }
+
+    async fn leader(hosts: &[IpAddr]) -> Result<IpAddr, ClientError> {
+        Ok(rpc::leader(hosts).await?)
+    }
+
+    async fn connect(leader: IpAddr, sessions: usize) -> Result<Vec<rpc::Client>, ClientError> {
+        Ok(rpc::connect(leader, sessions).await?)
+    }
+
+    async fn execute(
+        session: &mut rpc::Client,
+        command: &[u8],
+        result: &mut Vec<u8>,
+    ) -> Result<(), ClientError> {
+        Ok(session.execute(command, result).await?)
     }
 }
 
-/// What the measured window took of the machine.
-struct Window {
-    requests: u64,
-    busy: Duration,
-}
-
-/// Warm-up, then the measured window between two readings: as with our replica.
-fn watch(
-    members: &mut Members,
-    control: &Control,
-    length: Duration,
-    stop: &Stop,
-) -> Result<Window, EtcdError> {
-    let mut wait = |length: Duration| {
-        let until = Instant::now() + length;
-        while let left = until.saturating_duration_since(Instant::now())
-            && !left.is_zero()
-        {
-            members.check_alive()?;
-            if stop.sleep(left.min(GLANCE)) {
-                return Err(EtcdError::Interrupted);
-            }
-        }
-        Ok(())
-    };
-    let read = || {
-        let cpu = MachineCpu::now().map_err(EtcdError::system("read the machine's CPU time"))?;
-        Ok::<_, EtcdError>((control.answered(), cpu))
-    };
-    wait(WARM_UP)?;
-    let before = read()?;
-    control.enter(Phase::Measure);
-    wait(length)?;
-    let after = read()?;
-    Ok(Window { requests: after.0 - before.0, busy: after.1.since(before.1) })
-}
-
-fn report(shape: &Shape, repeat: usize, window: &Window, outcome: &Outcome) -> (PeerRun, Checked) {
-    let rate = if outcome.seconds > 0.0 { outcome.requests as f64 / outcome.seconds } else { 0.0 };
-    let run = PeerRun {
-        system: System::Etcd,
-        replicas: shape.replicas,
-        clients: shape.clients,
-        payload_bytes: shape.payload_bytes,
-        batch: Batch(Batching::Auto),
-        repeat,
-        seconds: round(outcome.seconds, 3),
-        requests: outcome.requests,
-        errors: outcome.errors,
-        throughput_rps: round(rate, 1),
-        latency_us: Latency::of(&outcome.latency),
-        cpu_us_per_request: round(window.busy.as_secs_f64() * 1e6 / window.requests.max(1) as f64, 2),
-    };
-    (run, Checked { checked: outcome.checked, problems: outcome.error_samples.clone() })
+fn url(host: IpAddr, port: u16) -> String {
+    format!("http://{host}:{port}")
 }

@@ -1,102 +1,94 @@
-//! [openraft](https://docs.rs/openraft) with the same service, all members in this process.
-//!
-//! ```text
-//!   writers ──client_write──> Raft ──entries──> Peer (network.rs) ──TCP or a call──> Raft of another member
-//!                              │  └──> Log (log.rs)                                   └──> Log, State
-//!                              └──> State (state.rs)
-//! ```
-//!
-//! It is meant to be fast, for a comparison that a slow opponent loses says nothing: log and state are in memory behind a
-//! plain lock that nobody holds for long, messages are compact, and an acceptance waits for no disk. Batching is the library's.
-
-mod log;
-mod network;
-mod state;
+//! The same service on openraft ([`crate::raft`]), with all members in this process and their logs in memory.
 
 use std::collections::BTreeSet;
-use std::io::Cursor;
-use std::sync::Arc;
+use std::error::Error;
+use std::io;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use bytes::{Buf, Bytes};
 use electrode::fabric::{Fabric, FabricConfig};
-use openraft::{Config, Raft};
+use openraft::Raft;
+use tokio::net::TcpSocket;
 use tokio::runtime::Runtime;
 
-use self::log::Log;
-use self::network::{Joined, Network};
-use self::state::State;
-use super::{Service, Spec, System, VisitsError};
+use super::{Service, Spec, System, Visits, VisitsError};
+use crate::raft::log::Log;
+use crate::raft::network::{self, Network, PORT};
+use crate::raft::state::{Machine, State};
+use crate::raft::{Command, Member, config};
 
-openraft::declare_raft_types!(
-    /// A command is a page's name, its answer the count.
-    pub(super) Types:
-        D = String,
-        R = u64,
-        Node = (),
-);
-
-type Member = Raft<Types>;
-
-/// A group has a leader after less than a second.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
+const BACKLOG: u32 = 64;
+
+impl Machine for Visits {
+    fn execute(&mut self, command: Bytes) -> io::Result<Bytes> {
+        let page = String::from_utf8(command.into()).map_err(io::Error::other)?;
+        Ok(Bytes::copy_from_slice(&self.visit(page).to_le_bytes()))
+    }
+}
 
 pub(super) struct Rafts {
-    members: Vec<Member>,
-    states: Vec<State>,
+    members: Vec<Member<Visits>>,
+    states: Vec<State<Visits>>,
 }
 
 impl Service for Rafts {
     async fn write(&self, page: String) -> Result<u64, String> {
         // Member 0 leads: it was the first to ask for votes.
-        let written = self.members[0].client_write(page).await;
-        written.map(|written| written.data).map_err(|error| error.to_string())
+        let written = self.members[0].client_write(Command(page.into())).await;
+        written.map(|mut written| written.data.get_u64_le()).map_err(|error| error.to_string())
     }
 
     async fn count(&self, member: usize, page: &str) -> Result<u64, String> {
-        Ok(self.states[member].count(page))
-    }
-}
-
-/// As the library's own benchmark has it, but with more patience: on a machine whose CPUs are all busy a heartbeat may be
-/// late, and an election would be measured. Nothing else waits for these.
-fn config() -> Config {
-    Config {
-        heartbeat_interval: 200,
-        election_timeout_min: 1000,
-        election_timeout_max: 2000,
-        purge_batch_size: 1024,
-        ..Config::default()
+        Ok(self.states[member].read(|visits| visits.of(page)))
     }
 }
 
 /// Starts the members, and returns once the first leads.
 pub(super) fn start(spec: &Spec, runtime: &Runtime) -> Result<Rafts, VisitsError> {
-    let joined = match spec.system {
-        System::OpenraftMemory => Joined::ByCalls,
-        _ => {
-            let config = FabricConfig { hosts: spec.members, ..FabricConfig::default() };
-            Joined::ByTcp(Arc::new(Fabric::new(config)?))
-        }
+    let fabric = match spec.system {
+        System::OpenraftMemory => None,
+        _ => Some(Arc::new(Fabric::new(FabricConfig { hosts: spec.members, ..FabricConfig::default() })?)),
     };
-    let not_ready = |reason: String| VisitsError::NotReady { system: spec.system, reason };
-    runtime.block_on(async {
-        let config = Arc::new(config().validate().map_err(|error| not_ready(error.to_string()))?);
-        let (mut members, mut states) = (Vec::new(), Vec::new());
-        let network = Network::new(joined);
-        for id in 0..spec.members {
-            let (config, state) = (Arc::clone(&config), State::default());
-            let member = Raft::new(id as u64, config, network.of(id), Log::default(), state.clone());
-            members.push(member.await.map_err(|error| not_ready(error.to_string()))?);
-            states.push(state);
+    let group = runtime.block_on(form_group(spec.members, fabric));
+    group.map_err(|error| VisitsError::NotReady { system: spec.system, reason: error.to_string() })
+}
+
+async fn form_group(size: usize, fabric: Option<Arc<Fabric>>) -> Result<Rafts, Box<dyn Error>> {
+    let (config, local) = (Arc::new(config().validate()?), Arc::new(OnceLock::new()));
+    let (mut members, mut states) = (Vec::new(), Vec::new());
+    for id in 0..size {
+        let network =
+            fabric.clone().map_or_else(|| Network::Calls(Arc::clone(&local)), |fabric| tcp(fabric, id));
+        let state = State::default();
+        let member =
+            Raft::new(id as u64, Arc::clone(&config), network, Log::default(), state.clone()).await?;
+        if let Some(fabric) = &fabric {
+            let socket = socket(fabric, id)?;
+            socket.bind((fabric.host(id).addr(), PORT).into())?;
+            tokio::spawn(network::serve(socket.listen(BACKLOG)?, member.clone()));
         }
-        network.open(&members)?;
-        let ids: BTreeSet<u64> = (0..spec.members as u64).collect();
-        members[0].initialize(ids).await.map_err(|error| not_ready(error.to_string()))?;
-        let leads = members[0].wait(Some(LEADER_TIMEOUT)).current_leader(0, "the first member leads").await;
-        leads.map_err(|error| not_ready(error.to_string()))?;
-        let group = Rafts { members, states };
-        // As with our nodes: a page that is not counted, and every connection is open.
-        group.write("/".into()).await.map_err(not_ready)?;
-        Ok(group)
-    })
+        members.push(member);
+        states.push(state);
+    }
+    local.get_or_init(|| members.clone());
+    members[0].initialize(BTreeSet::from_iter(0..size as u64)).await?;
+    members[0].wait(Some(LEADER_TIMEOUT)).applied_index_at_least(Some(1), "the first member leads").await?;
+    let group = Rafts { members, states };
+    // As with Electrode's nodes, a write to a page that is not counted opens the connections.
+    group.write("/".into()).await?;
+    Ok(group)
+}
+
+fn tcp(fabric: Arc<Fabric>, host: usize) -> Network<Visits> {
+    Network::Tcp(Arc::new(move |target| {
+        let (socket, address) = (socket(&fabric, host), (fabric.host(target).addr(), PORT).into());
+        Box::pin(async move { socket?.connect(address).await })
+    }))
+}
+
+/// Creates a socket in the host's network namespace.
+fn socket(fabric: &Fabric, host: usize) -> io::Result<TcpSocket> {
+    fabric.host(host).netns().run(TcpSocket::new_v4).map_err(io::Error::other)?
 }

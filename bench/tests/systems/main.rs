@@ -4,5 +4,7 @@
 mod privileged;
 
 mod omnipaxos;
+#[cfg(feature = "openraft")]
+mod openraft;
 mod transactions;
 mod visits;

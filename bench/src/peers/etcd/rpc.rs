@@ -3,7 +3,7 @@
 //! Written down here, for the crates that know all of it want a `protoc` at build time. Fields that nobody reads are
 //! left out: protobuf skips them.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::net::IpAddr;
 use std::time::Duration;
 
 use http::uri::PathAndQuery;
@@ -12,6 +12,8 @@ use prost::Message;
 use tonic::client::Grpc;
 use tonic::transport::{Channel, Endpoint};
 use tonic_prost::ProstCodec;
+
+use super::{CLIENT_PORT, url};
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 const RANGE: &str = "/etcdserverpb.KV/Range";
@@ -37,9 +39,6 @@ pub enum RpcError {
     /// Not a command that is used here.
     #[error("the load generator makes no such command")]
     Command,
-    /// No runtime.
-    #[error("{0}")]
-    Runtime(#[from] std::io::Error),
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -97,55 +96,42 @@ struct StatusResponse {
     leader: u64,
 }
 
-/// A runtime for one thread: the load generator of our own replica has one as well.
-pub fn runtime() -> Result<tokio::runtime::Runtime, RpcError> {
-    Ok(tokio::runtime::Builder::new_current_thread().enable_all().build()?)
-}
-
-/// Which of these addresses is the leader's, if all members agree.
-pub fn leader(addresses: &[String]) -> Result<String, RpcError> {
-    runtime()?.block_on(async {
-        let mut found: Option<(u64, Option<String>)> = None;
-        for address in addresses {
-            let mut grpc = Grpc::new(endpoint(address)?.connect().await?);
-            let status: StatusResponse = call(&mut grpc, STATUS, StatusRequest {}).await?;
-            let (leader, known) = found.get_or_insert((status.leader, None));
-            if status.leader == 0 || status.leader != *leader {
-                return Err(RpcError::NoLeader);
-            }
-            if status.header.is_some_and(|header| header.member_id == *leader) {
-                *known = Some(address.clone());
-            }
+/// The leader's host, if all members agree.
+pub async fn leader(hosts: &[IpAddr]) -> Result<IpAddr, RpcError> {
+    let mut found: Option<(u64, Option<IpAddr>)> = None;
+    for &host in hosts {
+        let mut grpc = Grpc::new(endpoint(host)?.connect().await?);
+        let status: StatusResponse = call(&mut grpc, STATUS, StatusRequest {}).await?;
+        let (leader, known) = found.get_or_insert((status.leader, None));
+        if status.leader == 0 || status.leader != *leader {
+            return Err(RpcError::NoLeader);
         }
-        found.and_then(|(_, address)| address).ok_or(RpcError::NoLeader)
-    })
-}
-
-/// Connections to one server, shared by sessions.
-pub struct Connections {
-    channels: Vec<Channel>,
-    next: AtomicUsize,
-}
-
-impl Connections {
-    /// As many as so many sessions need.
-    pub async fn open(address: &str, sessions: usize) -> Result<Self, RpcError> {
-        let mut channels = Vec::new();
-        for _ in 0..sessions.div_ceil(SESSIONS_A_CONNECTION) {
-            channels.push(endpoint(address)?.connect().await?);
+        if status.header.is_some_and(|header| header.member_id == *leader) {
+            *known = Some(host);
         }
-        Ok(Self { channels, next: AtomicUsize::new(0) })
     }
-
-    /// A client for the next session.
-    pub fn client(&self) -> Client {
-        let index = self.next.fetch_add(1, Ordering::Relaxed) % self.channels.len();
-        Client { grpc: Grpc::new(self.channels[index].clone()) }
-    }
+    found.and_then(|(_, host)| host).ok_or(RpcError::NoLeader)
 }
 
-fn endpoint(address: &str) -> Result<Endpoint, RpcError> {
-    Ok(Endpoint::from_shared(address.to_owned())?.tcp_nodelay(true).timeout(TIMEOUT).connect_timeout(TIMEOUT))
+/// Opens sessions to one server. They share connections.
+pub async fn connect(host: IpAddr, sessions: usize) -> Result<Vec<Client>, RpcError> {
+    let mut channels = Vec::new();
+    for _ in 0..sessions.div_ceil(SESSIONS_A_CONNECTION) {
+        channels.push(endpoint(host)?.connect().await?);
+    }
+    Ok(channels
+        .into_iter()
+        .cycle()
+        .take(sessions)
+        .map(|channel| Client { grpc: Grpc::new(channel) })
+        .collect())
+}
+
+fn endpoint(host: IpAddr) -> Result<Endpoint, RpcError> {
+    Ok(Endpoint::from_shared(url(host, CLIENT_PORT))?
+        .tcp_nodelay(true)
+        .timeout(TIMEOUT)
+        .connect_timeout(TIMEOUT))
 }
 
 /// One session.

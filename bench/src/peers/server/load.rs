@@ -1,7 +1,8 @@
-//! Closed-loop load on etcd: as many sessions as clients, each with one request under way, on one thread, with the
+//! Closed-loop load on a server: as many sessions as clients, each with one request under way, on one thread, with the
 //! requests and the checks of our own load generator ([`paxos_demo::workload::model`]).
 
 use std::cell::{Cell, RefCell};
+use std::net::IpAddr;
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -14,8 +15,7 @@ use paxos_demo::workload::model::Model;
 use paxos_demo::workload::{Control, Look, Phase, Unanswered};
 use tokio::task::LocalSet;
 
-use super::Shape;
-use super::rpc::{self, Client, Connections, RpcError};
+use super::{ClientError, Server, Shape, runtime};
 
 /// Slowest answer that the histogram tells apart from slower ones.
 const LATENCY_MAX: Duration = Duration::from_secs(60);
@@ -50,7 +50,7 @@ struct Run {
 }
 
 /// Runs the load until `control` says otherwise. Called in the clients' namespace.
-pub fn run(leader: &str, shape: &Shape, control: Arc<Control>) -> Result<Outcome, RpcError> {
+pub fn run<S: Server>(leader: IpAddr, shape: &Shape, control: Arc<Control>) -> Result<Outcome, ClientError> {
     let latency =
         Histogram::new_with_bounds(1, LATENCY_MAX.as_nanos() as u64, 3).expect("constant bounds are valid");
     let outcome =
@@ -63,13 +63,15 @@ pub fn run(leader: &str, shape: &Shape, control: Arc<Control>) -> Result<Outcome
         outcome: RefCell::new(outcome),
     });
     let scope = LocalSet::new();
-    scope.block_on(&rpc::runtime()?, async {
-        let connections = Connections::open(leader, shape.clients).await?;
+    scope.block_on(&runtime()?, async {
+        let clients = S::connect(leader, shape.clients).await?;
         // A task each: who has an answer goes on, and nobody else is looked at.
-        let sessions: Vec<_> = (0..shape.clients)
-            .map(|number| {
-                let (run, client, shape) = (Rc::clone(&run), connections.client(), *shape);
-                tokio::task::spawn_local(async move { run.session(number, client, shape).await })
+        let sessions: Vec<_> = clients
+            .into_iter()
+            .enumerate()
+            .map(|(number, client)| {
+                let (run, shape) = (Rc::clone(&run), *shape);
+                tokio::task::spawn_local(async move { run.session::<S>(number, client, shape).await })
             })
             .collect();
         for session in sessions {
@@ -77,7 +79,7 @@ pub fn run(leader: &str, shape: &Shape, control: Arc<Control>) -> Result<Outcome
                 std::panic::resume_unwind(panic.into_panic());
             }
         }
-        Ok::<_, RpcError>(())
+        Ok::<_, ClientError>(())
     })?;
     drop(scope);
     let Ok(run) = Rc::try_unwrap(run) else { unreachable!("all sessions have ended") };
@@ -86,7 +88,7 @@ pub fn run(leader: &str, shape: &Shape, control: Arc<Control>) -> Result<Outcome
 
 impl Run {
     /// One session, to its end.
-    async fn session(&self, number: usize, mut client: Client, shape: Shape) {
+    async fn session<S: Server>(&self, number: usize, mut client: S::Session, shape: Shape) {
         let mut model = Model::new(random_id(), shape.payload_bytes).with_reads(shape.reads);
         let (mut command, mut result) = (Vec::new(), Vec::new());
         loop {
@@ -104,7 +106,7 @@ impl Run {
             }
             let started = Instant::now();
             self.asked.borrow_mut()[number] = Some(started);
-            let execute = client.execute(&command, &mut result);
+            let execute = S::execute(&mut client, &command, &mut result);
             let executed = if shape.clients == 1 {
                 let look = Look::begin();
                 looked_for(execute, || look.goes_on()).await
@@ -176,7 +178,7 @@ impl Run {
 async fn looked_for<F: Future>(future: F, goes_on: impl Fn() -> bool) -> F::Output {
     let mut future = pin!(future);
     loop {
-        // First of all, for that sends the request: a look before it would be on etcd's account.
+        // First of all, for that sends the request: a look before it would be on the server's account.
         let found = std::future::poll_fn(|context| Poll::Ready(future.as_mut().poll(context))).await;
         if let Poll::Ready(output) = found {
             return output;
@@ -195,7 +197,7 @@ mod tests {
 
     #[test]
     fn a_request_is_sent_before_anybody_looks() {
-        let runtime = rpc::runtime().unwrap();
+        let runtime = runtime().unwrap();
         let sent = Cell::new(false);
         let looks = Cell::new(0);
         let answer = async {
@@ -216,7 +218,7 @@ mod tests {
 
     #[test]
     fn a_look_finds_what_comes_and_waits_for_what_is_late() {
-        let runtime = rpc::runtime().unwrap();
+        let runtime = runtime().unwrap();
         let (now, later) = (Duration::ZERO, Duration::from_millis(5));
         for time in [now, later] {
             let answer = async {

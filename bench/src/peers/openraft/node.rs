@@ -1,0 +1,143 @@
+//! A member's process. As in Electrode, one thread runs the protocol and the state machine, and another writes the log.
+
+use std::collections::{BTreeSet, HashMap};
+use std::convert::Infallible;
+use std::error::Error;
+use std::io;
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::stream;
+use openraft::{Config, Raft, ReadPolicy, SnapshotPolicy};
+use paxos_demo::state_machine::{Command, Outcome};
+use serde::{Deserialize, Serialize};
+use tokio::net::{TcpListener, TcpStream};
+
+use super::{CLIENT_PORT, ClientError, Request, Response};
+use crate::raft::log::Log;
+use crate::raft::network::{self, Network, PORT};
+use crate::raft::state::{Machine, State};
+use crate::raft::{self, Member, frames};
+
+/// Run one member of the openraft group of `scripts/bench --peers`.
+#[derive(Debug, clap::Parser)]
+pub struct Args {
+    /// This member's position in HOSTS, from 0.
+    #[arg(long)]
+    id: usize,
+    /// Log entries between two snapshots.
+    #[arg(long)]
+    snapshot_entries: u64,
+    /// Sync the log to this new file.
+    #[arg(long, value_name = "FILE")]
+    wal: Option<PathBuf>,
+    /// The addresses of all members.
+    hosts: Vec<IpAddr>,
+}
+
+/// Serves until the process is terminated.
+pub fn run(Args { id, snapshot_entries, wal, hosts }: Args) -> Result<Infallible, Box<dyn Error>> {
+    let (host, size) =
+        (*hosts.get(id).ok_or("--id must be less than the number of hosts")?, hosts.len() as u64);
+    let config = Config {
+        snapshot_policy: SnapshotPolicy::LogsSinceLast(snapshot_entries),
+        max_in_snapshot_log_to_keep: snapshot_entries,
+        ..raft::config()
+    };
+    let log = wal.as_deref().map(Log::on_disk).transpose()?.unwrap_or_default();
+    let network =
+        Network::<Store>::Tcp(Arc::new(move |target| Box::pin(TcpStream::connect((hosts[target], PORT)))));
+    crate::peers::server::runtime()?.block_on(async {
+        let state = State::default();
+        let member = Raft::new(id as u64, Arc::new(config.validate()?), network, log, state.clone()).await?;
+        tokio::spawn(network::serve(TcpListener::bind((host, PORT)).await?, member.clone()));
+        let node = Arc::new(Node { member, state, size });
+        let clients = TcpListener::bind((host, CLIENT_PORT)).await?;
+        loop {
+            tokio::spawn(Arc::clone(&node).serve(clients.accept().await?.0));
+        }
+    })
+}
+
+struct Node {
+    member: Member<Store>,
+    state: State<Store>,
+    size: u64,
+}
+
+impl Node {
+    async fn serve(self: Arc<Self>, stream: TcpStream) -> io::Result<()> {
+        let (mut reader, mut writer) = frames::split(stream)?;
+        let (responses, mut queue) = tokio::sync::mpsc::unbounded_channel::<(usize, Response)>();
+        tokio::spawn(
+            async move { writer.send_all(stream::poll_fn(|context| queue.poll_recv(context))).await },
+        );
+        loop {
+            let (session, request) = reader.receive().await?;
+            let (node, responses) = (Arc::clone(&self), responses.clone());
+            tokio::spawn(async move {
+                responses.send((session, node.handle(request).await.map_err(|error| error.to_string())))
+            });
+        }
+    }
+
+    async fn handle(&self, request: Request) -> Result<Bytes, ClientError> {
+        // Boxing the rare cases keeps the task of a write small.
+        match request {
+            Request::Initialize => Box::pin(self.initialize()).await,
+            Request::Digest => Ok(Bytes::copy_from_slice(&self.state.read(Store::digest).to_le_bytes())),
+            Request::Execute(command) => match Command::parse(&command) {
+                Ok(Command::Get { key }) => Box::pin(self.get(key)).await,
+                _ => Ok(self.member.client_write(raft::Command(command.clone())).await?.data),
+            },
+        }
+    }
+
+    async fn initialize(&self) -> Result<Bytes, ClientError> {
+        self.member.initialize(BTreeSet::from_iter(0..self.size)).await?;
+        self.member.wait(None).applied_index_at_least(Some(1), "the leader's first entry").await?;
+        Ok(Bytes::new())
+    }
+
+    async fn get(&self, key: &[u8]) -> Result<Bytes, ClientError> {
+        if self.member.ensure_linearizable(ReadPolicy::LeaseRead).await.is_err() {
+            self.member.ensure_linearizable(ReadPolicy::ReadIndex).await?;
+        }
+        Ok(self
+            .state
+            .read(|store| encode(store.0.get(key).map_or(Outcome::Absent, |value| Outcome::Value(value)))))
+    }
+}
+
+/// Values refer to the memory of their commands.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Store(HashMap<Vec<u8>, Bytes>);
+
+impl Store {
+    fn digest(&self) -> u64 {
+        self.0.iter().map(|(key, value)| u64::from(crc32c::crc32c_append(crc32c::crc32c(key), value))).sum()
+    }
+}
+
+impl Machine for Store {
+    fn execute(&mut self, command: Bytes) -> io::Result<Bytes> {
+        match Command::parse(&command) {
+            Ok(Command::Set { key, value }) => {
+                self.0.insert(key.to_vec(), command.slice_ref(value));
+                Ok(encode(Outcome::Done))
+            }
+            Ok(Command::Del { key }) => {
+                Ok(encode(self.0.remove(key).map_or(Outcome::Absent, |_| Outcome::Done)))
+            }
+            _ => Err(io::Error::other("the load generator makes no such command")),
+        }
+    }
+}
+
+fn encode(outcome: Outcome<'_>) -> Bytes {
+    let mut bytes = Vec::with_capacity(1);
+    outcome.encode(&mut bytes);
+    bytes.into()
+}

@@ -1,0 +1,54 @@
+//! The processes of a group, one per virtual host.
+
+use std::net::IpAddr;
+
+use electrode::fabric::Fabric;
+use paxos_demo::cluster::process::{ReplicaProcess, end_all};
+use tempfile::TempDir;
+
+use super::{Server, ServerError};
+
+/// A running group. Dropping it ends the processes.
+pub struct Members {
+    processes: Vec<ReplicaProcess>,
+    dir: TempDir,
+}
+
+impl Members {
+    /// Starts a member on each of `hosts`, the first hosts of the fabric. They die with the calling thread.
+    pub fn start(server: &impl Server, fabric: &Fabric, hosts: &[IpAddr]) -> Result<Self, ServerError> {
+        let dir = TempDir::with_prefix("bench-peers-")
+            .map_err(ServerError::system("create a temporary directory"))?;
+        let mut members = Self { processes: Vec::new(), dir };
+        for id in 0..hosts.len() {
+            let mut command = server.command(hosts, id, &members.dir.path().join(format!("member-{id}")));
+            fabric.host(id).netns().confine(&mut command);
+            let log = members.dir.path().join(format!("member-{id}.log"));
+            let process =
+                ReplicaProcess::spawn(command, &log).map_err(ServerError::system("start a member"))?;
+            members.processes.push(process);
+        }
+        Ok(members)
+    }
+
+    /// An error if one has ended.
+    pub fn check_alive(&mut self) -> Result<(), ServerError> {
+        for (id, process) in self.processes.iter_mut().enumerate() {
+            if let Some(status) = process.exited().map_err(ServerError::system("poll a child process"))? {
+                return Err(ServerError::Died { id, status, log: process.log_tail() });
+            }
+        }
+        Ok(())
+    }
+
+    /// The end of what one has written.
+    pub fn log_tail(&self, id: usize) -> String {
+        self.processes[id].log_tail()
+    }
+}
+
+impl Drop for Members {
+    fn drop(&mut self) {
+        end_all(self.processes.iter_mut());
+    }
+}
