@@ -6,21 +6,21 @@ import re
 import sys
 from pathlib import Path
 
-from reports import ReportError, Series
+from reports import ReportError
 from tables import TABLES, render
 
 ROOT = Path(__file__).resolve().parents[2]
+RESULTS = ROOT / "bench/results"
 PAGES = ["docs/performance.md", "README.md"]
 BLOCK = re.compile(r"(<!-- table: (\S+) -->\n).*?(<!-- /table -->)", re.DOTALL)
 
 
 def update(check: bool) -> None:
-    series = Series(ROOT / "bench/results")
     old = {page: (ROOT / page).read_text(encoding="utf-8") for page in PAGES}
     names = [match[2] for text in old.values() for match in BLOCK.finditer(text)]
     if wrong := sorted(name for name in {*names, *TABLES} if name not in TABLES or names.count(name) != 1):
         raise ReportError(f"missing, repeated or unknown table markers: {', '.join(wrong)}")
-    new = {page: BLOCK.sub(lambda match: match[1] + render(match[2], series) + match[3], old[page]) for page in PAGES}
+    new = {page: BLOCK.sub(lambda match: match[1] + render(match[2], RESULTS) + match[3], old[page]) for page in PAGES}
     for page in PAGES:
         if check:
             sys.stdout.writelines(difflib.unified_diff(old[page].splitlines(True), new[page].splitlines(True), page, "reports"))

@@ -4,14 +4,28 @@ from __future__ import annotations
 
 import json
 import statistics
+from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 Json = dict[str, Any]
+Rows = Iterator[list[object]]
 
 THROUGHPUT = "throughput_rps"
 MIN_PAIRS = 5
+
+
+def number(value: float) -> str:
+    """Rounds to three significant digits and at most two decimals."""
+    rounded = float(f"{value:.3g}")
+    decimals = 0 if rounded >= 100 else 1 if rounded >= 10 else 2
+    return f"{rounded:,.{decimals}f}"
+
+
+def series_of(name: str) -> str:
+    """A step or table named SERIES-NAME belongs to SERIES. All others belong to the main series, whose name is empty."""
+    return name.partition("-")[0] if "-" in name else ""
 
 
 class ReportError(Exception):
@@ -64,9 +78,9 @@ class Runs:
 
 
 class Series:
-    """The reports in one directory. `steps.tsv` lists each step's name, commit and command."""
+    """The reports of one series, all from one commit. `steps.tsv` lists each step's name, commit and command."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, name: str) -> None:
         self.directory = directory
         self.commands: dict[str, str] = {}
         steps_by_commit: dict[str, list[str]] = {}
@@ -74,11 +88,13 @@ class Series:
             if line.count("\t") != 2:
                 raise ReportError(f"steps.tsv: expected a name, a commit and a command, but found {line!r}")
             step, commit, command = line.split("\t")
+            if series_of(step) != name:
+                continue
             self.commands[step] = command
             steps_by_commit.setdefault(commit, []).append(step)
-        if len(steps_by_commit) != 1:
-            raise ReportError(f"all reports must be from one commit, but steps.tsv lists {steps_by_commit}")
-        (self.commit,) = steps_by_commit
+        if len(steps_by_commit) > 1:
+            raise ReportError(f"all reports of a series must be from one commit, but steps.tsv lists {steps_by_commit}")
+        self.commit = next(iter(steps_by_commit), None)
 
     def report(self, step: str) -> Json:
         if step not in self.commands:

@@ -1,21 +1,14 @@
 """Defines the Markdown tables of a benchmark series. Each table function yields its header, then its rows."""
 
 from collections.abc import Callable, Iterator
+from pathlib import Path
 
-from reports import THROUGHPUT, ReportError, Runs, Series
-
-Rows = Iterator[list[object]]
+import matrix
+from reports import THROUGHPUT, ReportError, Rows, Runs, Series, number, series_of
 
 P50, P99, CPU = "latency_us.p50", "latency_us.p99", "cpu_us_per_request"
 # The same threshold as KEEPS_UP in paxos-demo/src/lab/bench/plot.rs.
 SATURATED_BELOW = 0.98
-
-
-def number(value: float) -> str:
-    """Rounds to three significant digits and at most two decimals."""
-    rounded = float(f"{value:.3g}")
-    decimals = 0 if rounded >= 100 else 1 if rounded >= 10 else 2
-    return f"{rounded:,.{decimals}f}"
 
 
 def median(runs: Runs, metric: str = THROUGHPUT) -> str:
@@ -188,12 +181,18 @@ TABLES: dict[str, tuple[Callable[[Series], Rows] | None, list[str]]] = {
     "omnipaxos": (omnipaxos, ["omnipaxos"]),
     "etcd": (etcd, ["etcd"]),
     "redis": (redis, ["redis"]),
+    "links-matrix": (matrix.links, matrix.LINK_STEPS),
+    "peers-matrix": (matrix.peers, []),
+    "peers-disk": (matrix.raw_disk, matrix.PEER_STEPS),
 }
 
 
-def render(name: str, series: Series) -> str:
+def render(name: str, directory: Path) -> str:
     """The Markdown between the markers of table `name`."""
     table, steps = TABLES[name]
+    series = Series(directory, series_of(name))
+    if series_of(name) and not series.commands:
+        return f"Run `scripts/bench --out bench/results --only {series_of(name)}` to generate this table.\n"
     blocks = []
     try:
         if table:
