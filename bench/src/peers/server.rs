@@ -127,7 +127,7 @@ pub fn measure<S: Server>(
 ) -> Result<(PeerRun, Checked, Traffic), ServerError> {
     let fabric = Fabric::new(FabricConfig { hosts: shape.replicas + 1, ..FabricConfig::default() })?;
     let _links = links.apply(&fabric, shape.replicas)?;
-    let hosts: Vec<IpAddr> = (0..shape.replicas).map(|id| fabric.host(id).addr().into()).collect();
+    let hosts: Vec<IpAddr> = (0..shape.replicas).map(|id| fabric.host(id).addr()).collect();
     let mut members = Members::start(server, &fabric, &hosts)?;
     let client_host = fabric.host(shape.replicas).netns();
     let leader = retry(&mut members, || client_host.run(|| runtime()?.block_on(S::leader(&hosts))), stop)?;
