@@ -24,6 +24,7 @@ use crate::store::command::Command;
 use electrode_replica::core::status::RoleName;
 use electrode_replica::node::config::Durability;
 use electrode_replica::node::process::NodeStatus;
+use electrode_replica::node::status_client::leader;
 
 /// Bytes of a value of the state.
 const VALUE_BYTES: usize = 1000;
@@ -31,8 +32,6 @@ const VALUE_BYTES: usize = 1000;
 const AT_ONCE: u64 = 900;
 /// A replica that needs longer does not come back.
 const PATIENCE: Duration = Duration::from_secs(600);
-/// Ops that a follower may be behind: they are asked one after the other.
-const LAG_OPS: u64 = 10_000;
 /// How often the status of an idle group is polled.
 const POLL: Duration = Duration::from_millis(50);
 
@@ -218,6 +217,18 @@ fn follower(cluster: &Cluster) -> Result<(usize, u64), BenchError> {
         .ok_or(BenchError::System { action: "find a follower", source })
 }
 
+/// What a leader had committed at the previous poll. Under load, even a healthy follower trails the current commit number.
+#[derive(Default)]
+struct CatchUpTarget(Option<u64>);
+
+impl CatchUpTarget {
+    /// Takes the follower's applied op and the leader's commit number from one poll.
+    fn is_reached(&mut self, applied: Option<u64>, commit: Option<u64>) -> bool {
+        let target = std::mem::replace(&mut self.0, commit).or(commit);
+        target.is_some() && applied >= target
+    }
+}
+
 /// Seconds until a replica has everything, and the memory of the leader meanwhile.
 fn await_return(
     id: usize,
@@ -228,6 +239,7 @@ fn await_return(
     let resident =
         |status: &NodeStatus| resident_mb(status.node.pid).map_err(system("read the leader's memory"));
     let mut memory: Option<(u64, u64)> = None;
+    let mut target = CatchUpTarget::default();
     loop {
         let statuses = poll()?;
         for leader in statuses.iter().flatten().filter(|status| status.replica.role == RoleName::Leader) {
@@ -235,11 +247,9 @@ fn await_return(
             let (first, most) = memory.unwrap_or((now, now));
             memory = Some((first, most.max(now)));
         }
-        let committed = statuses.iter().flatten().map(|status| status.replica.commit.0).max().unwrap_or(0);
-        let is_back = |status: &NodeStatus| {
-            status.replica.role == RoleName::Follower && status.replica.applied.0 + LAG_OPS >= committed
-        };
-        if statuses[id].as_ref().is_some_and(is_back) {
+        let follower = statuses[id].as_ref().filter(|status| status.replica.role == RoleName::Follower);
+        let commit = leader(&statuses).map(|leader| leader.commit.0);
+        if target.is_reached(follower.map(|status| status.replica.applied.0), commit) {
             return Ok((started.elapsed().as_secs_f64(), memory.unwrap_or_default()));
         }
         if started.elapsed() > PATIENCE {
@@ -306,4 +316,20 @@ fn text(report: &RejoinReport) -> String {
         report.backend,
         median(&report.rejoins.iter().map(ratio).collect::<Vec<_>>()).unwrap_or_default(),
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_follower_must_apply_what_was_committed_at_the_previous_poll() {
+        let mut target = CatchUpTarget::default();
+        assert!(!target.is_reached(None, Some(10)));
+        assert!(!target.is_reached(Some(9), None));
+        assert!(!target.is_reached(Some(10), None), "an older poll does not count");
+        assert!(!target.is_reached(Some(19), Some(20)));
+        assert!(!target.is_reached(Some(19), Some(30)));
+        assert!(target.is_reached(Some(30), Some(40)));
+    }
 }
