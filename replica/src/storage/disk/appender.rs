@@ -4,6 +4,9 @@
 //! overwrite padding that an earlier group wrote ahead. `fallocate` does not help, because the first write to each of its blocks
 //! still changes metadata. Writes cover whole, aligned blocks, so that they can bypass the page cache.
 //!
+//! A write repeats the acknowledged records in its first block, byte for byte. They survive a power loss as long as each sector is
+//! left either old or new, which buffered appends need too.
+//!
 //! Durability `process` relies on the page cache and does not wait for syncs, so it uses plain appends.
 
 use std::io;

@@ -194,6 +194,36 @@ impl FileWriter for RealWriter {
 mod tests {
     use super::*;
 
+    #[repr(align(4096))]
+    struct Blocks([u8; 2 * BLOCK_BYTES]);
+
+    #[test]
+    fn a_file_without_direct_io_gets_buffered_writes() {
+        // No kernel offers direct I/O on this device.
+        let file = File::options().write(true).open("/dev/null").unwrap();
+        let mut writer = RealWriter { file, is_direct: false, refuses_direct: false };
+        writer.write_at(0, &Blocks([1; 2 * BLOCK_BYTES]).0).unwrap();
+        assert!(writer.refuses_direct && !writer.is_direct);
+    }
+
+    #[test]
+    fn buffered_writes_can_take_over_at_any_point() {
+        for refused_from in 0..4 {
+            let temporary = tempfile::NamedTempFile::new().unwrap();
+            let mut writer =
+                RealWriter { file: temporary.reopen().unwrap(), is_direct: false, refuses_direct: false };
+            let mut expected = Vec::new();
+            for (block, length) in [2 * BLOCK_BYTES, BLOCK_BYTES + 7, BLOCK_BYTES].into_iter().enumerate() {
+                let blocks = Blocks([block as u8 + 1; 2 * BLOCK_BYTES]);
+                writer.refuses_direct |= block >= refused_from;
+                writer.write_at((block * BLOCK_BYTES) as u64, &blocks.0[..length]).unwrap();
+                expected.truncate(block * BLOCK_BYTES);
+                expected.extend_from_slice(&blocks.0[..length]);
+                assert!(fs::read(&temporary).unwrap() == expected, "{refused_from}, {block}");
+            }
+        }
+    }
+
     #[test]
     fn a_directory_has_one_owner() {
         let dir = tempfile::tempdir().unwrap();

@@ -49,6 +49,7 @@ struct Disk {
     fault: Option<(u64, Fault)>,
     stopped: bool,
     full: bool,
+    is_append_only: bool,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -87,6 +88,12 @@ impl SimFiles {
     /// An empty directory.
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// An empty directory whose files do not support [`FileWriter::write_at`].
+    #[cfg(test)]
+    pub(crate) fn append_only() -> Self {
+        Self(Arc::new(Mutex::new(Disk { is_append_only: true, ..Disk::default() })))
     }
 
     /// A copy that goes its own way.
@@ -326,7 +333,7 @@ impl FileWriter for SimWriter {
     }
 
     fn supports_write_at(&self) -> bool {
-        true
+        !self.files.disk().is_append_only
     }
 
     fn write_at(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {

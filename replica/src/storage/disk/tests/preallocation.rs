@@ -97,8 +97,24 @@ fn padding_does_not_hide_lost_records() {
 
 #[test]
 fn committed_groups_of_any_size_survive_a_power_loss() {
+    survive_faults(SimFiles::new);
+}
+
+#[test]
+fn append_only_files_get_no_padding_and_survive_a_power_loss() {
+    let files = SimFiles::append_only();
+    let mut wal = Wal::open(files.clone()).unwrap();
+    assert!(wal.commit(&[100]) && wal.commit(&[100]));
+    assert_eq!(
+        files.read(&segment::name(1)).unwrap().len(),
+        segment::HEADER_BYTES + 2 * (record::HEADER_BYTES + 100)
+    );
+    survive_faults(SimFiles::append_only);
+}
+
+fn survive_faults(directory: fn() -> SimFiles) {
     for seed in 0..by_tier(100, 2000) {
-        let (files, mut rng) = (SimFiles::new(), Rng::with_seed(seed));
+        let (files, mut rng) = (directory(), Rng::with_seed(seed));
         let mut wal = Wal::open(files.clone()).unwrap();
         for fault in [Fault::Stops, Fault::Fails, Fault::Full, Fault::Stops] {
             files.fault_at(files.operations() + rng.u64(..40), fault);
