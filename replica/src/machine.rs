@@ -84,6 +84,10 @@ pub trait StateMachine: Send + 'static {
 
     /// Loads a snapshot written by an [`Image`]. Called on a new machine, after [`Self::advance`].
     ///
+    /// In a state transfer, this runs on another thread while the snapshot arrives and the old machine is still in use. The two must
+    /// share no state. The checksum is verified last, so do not allocate by a length in the image without a limit. If the snapshot is
+    /// corrupt or its transfer is abandoned, reads may fail and the new machine is dropped.
+    ///
     /// # Errors
     ///
     /// Return [`RestoreError::Version`] for an unsupported version, or [`RestoreError::Unreadable`] if

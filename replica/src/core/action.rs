@@ -116,7 +116,7 @@ pub enum Action {
         view: View,
         /// The stored log is kept up to here.
         keep: OpNumber,
-        /// Stands for everything up to its op.
+        /// Stands for everything up to its op. The bytes are empty if the driver has streamed them to its storage.
         snapshot: Option<(OpNumber, Bytes)>,
         /// What follows.
         entries: Vec<LogEntry>,

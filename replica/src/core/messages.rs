@@ -6,7 +6,7 @@ use super::log::LogEntry;
 use super::membership::Membership;
 use super::peers::{Greeting, Missing};
 use super::plant::Plant;
-use super::transfer::{Chunk, Donor, Fetch};
+use super::transfer::{Chunk, Donor, Fetch, Restorer};
 use super::{Action, Context, Departure, Intent, Replica, Role};
 use crate::machine::StateMachine;
 use crate::wire::compat;
@@ -219,19 +219,20 @@ impl<M: StateMachine> Replica<M> {
             PeerMessage::NewState { view, ordered_in, first, last, payload } => {
                 // The datagram's buffer is larger than the batch.
                 let entry = LogEntry { view: ordered_in, first, last, payload: ctx.payloads.copy(&payload) };
-                self.feed_fetch(from, view, |fetch, ctx| fetch.on_batch(ctx, entry));
+                self.feed_fetch(from, view, |fetch, ctx, _| fetch.on_batch(ctx, entry));
             }
             PeerMessage::StateGone { oldest, .. } if from_leader => {
                 self.follower.on_compacted(ctx, state, oldest)
             }
             PeerMessage::StateGone { view, oldest } => {
-                self.feed_fetch(from, view, |fetch, ctx| fetch.on_compacted(ctx, oldest))
+                self.feed_fetch(from, view, |fetch, ctx, _| fetch.on_compacted(ctx, oldest))
             }
             PeerMessage::SnapshotChunk { view, op, total_bytes, offset, bytes } => {
                 let chunk = Chunk { op, total_bytes, offset, bytes };
                 match from_leader {
                     true => self.on_catch_up_chunk(&chunk),
-                    false => self.feed_fetch(from, view, |fetch, ctx| fetch.on_chunk(ctx, &chunk)),
+                    false => self
+                        .feed_fetch(from, view, |fetch, ctx, restorer| fetch.on_chunk(ctx, restorer, &chunk)),
                 }
             }
             _ => ctx.ignore(),
@@ -242,12 +243,12 @@ impl<M: StateMachine> Replica<M> {
         &mut self,
         from: ReplicaId,
         view: View,
-        feed: impl FnOnce(&mut Fetch, &mut Context) -> bool,
+        feed: impl FnOnce(&mut Fetch, &mut Context, &Restorer<M>) -> bool,
     ) {
         let Some(fetch) = self.fetch.as_mut().filter(|fetch| fetch.is_from(from, view)) else {
             return self.ctx.ignore();
         };
-        match feed(fetch, &mut self.ctx) {
+        match feed(fetch, &mut self.ctx, &self.restorer) {
             true if self.state.role() == Role::Recovering => self.on_recovery_progress(),
             true => self.on_view_log_progress(),
             false => {}

@@ -65,7 +65,7 @@ pub use past::{Past, is_replacement};
 pub use read::Asked;
 pub use start::{Memory, StartError};
 
-use crate::machine::{Maker, StateMachine};
+use crate::machine::StateMachine;
 use context::{Context, NEVER};
 use electrode::types::OpNumber;
 use peers::Peers;
@@ -80,8 +80,7 @@ pub struct Replica<M> {
     peers: Peers,
     handshake: peers::Handshake,
     service: service::Service<M>,
-    /// Makes the state machine for a snapshot.
-    machines: Maker<M>,
+    restorer: transfer::Restorer<M>,
 
     // A role change resets these (`Replica::enter`).
     formation: start::Formation,

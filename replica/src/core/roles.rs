@@ -10,7 +10,8 @@ use super::normal::{Follower, Leader};
 use super::pipeline::Pipeline;
 use super::plant::Plant;
 use super::service::Service;
-use super::transfer::Fetched;
+use super::snapshot::Staging;
+use super::transfer::{Fetched, IncomingSnapshot};
 use super::{Action, Departure, Fatal, GateRole, News, Replica, Role, StartError};
 use crate::machine::StateMachine;
 use crate::wire::compat;
@@ -33,8 +34,7 @@ pub enum Intent {
     },
     /// Replace a follower's log with a snapshot.
     CatchUp {
-        op: OpNumber,
-        snapshot: Bytes,
+        snapshot: IncomingSnapshot,
     },
     /// Recover from a rollback, in this view or a later one (D7).
     Recover {
@@ -133,7 +133,7 @@ impl<M: StateMachine> Replica<M> {
                 self.start_view_change(view);
             }
             Intent::EnterView { view, start } => self.join_view(view, start),
-            Intent::CatchUp { op, snapshot } => self.catch_up(op, snapshot),
+            Intent::CatchUp { snapshot } => self.catch_up(snapshot),
             Intent::Recover { view } => {
                 self.advance_view(view);
                 self.state.save_views(&mut self.ctx);
@@ -175,11 +175,13 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Replaces a follower's log with a snapshot that covers it. If the snapshot is unusable, the gap triggers another request.
-    fn catch_up(&mut self, op: OpNumber, snapshot: Bytes) {
+    fn catch_up(&mut self, snapshot: IncomingSnapshot) {
         let end = if self.ctx.planted(Plant::P5) { self.state.applied() } else { self.state.last_op() };
-        if op > end && self.restore_fetched(op, &snapshot) {
+        if snapshot.op() > end
+            && let Some((op, bytes)) = self.restore_fetched(snapshot)
+        {
             self.ctx.counters.catch_ups += 1;
-            let (view, snapshot) = (self.state.view(), Some((op, snapshot)));
+            let (view, snapshot) = (self.state.view(), Some((op, bytes)));
             self.ctx.push(Action::InstallLog { view, keep: OpNumber(0), snapshot, entries: Vec::new() });
             self.state.mark_durable(op);
         }
@@ -192,9 +194,12 @@ impl<M: StateMachine> Replica<M> {
     /// replica has stopped or has to fetch again.
     pub(super) fn install(&mut self, fetched: Fetched, view: View) -> bool {
         let Fetched { keep, snapshot, entries } = fetched;
-        let truncated = match &snapshot {
-            Some((op, bytes)) if self.restore_fetched(*op, bytes) => Ok(()),
-            Some(_) => return false,
+        let snapshot = match snapshot.map(|snapshot| self.restore_fetched(snapshot)) {
+            Some(None) => return false,
+            restored => restored.flatten(),
+        };
+        let truncated = match snapshot {
+            Some(_) => Ok(()),
             None => {
                 let mut new = entries.iter().map(|entry| &entry.payload);
                 if let Some(lost) =
@@ -227,24 +232,37 @@ impl<M: StateMachine> Replica<M> {
         true
     }
 
-    /// Replaces the state machine and the log with a stored or fetched snapshot.
+    /// Replaces the state machine and the log with a stored snapshot.
     pub(super) fn restore(&mut self, op: OpNumber, bytes: &Bytes) -> Result<(), StartError> {
         let (service, restored) =
-            Service::restore_into(self.machines.make(), bytes, self.ctx.config.client_sessions_max)?;
+            Service::restore_into(self.restorer.machines.make(), bytes, self.ctx.config.client_sessions_max)?;
         if restored != op {
             return Err(StartError::Misnamed(restored));
         }
-        (self.service, self.diverged, self.bad_snapshots) = (service, None, 0);
-        self.state.restore(op);
-        self.adopt_applied_membership();
+        self.replace_service(op, service);
         Ok(())
     }
 
-    pub(super) fn restore_fetched(&mut self, op: OpNumber, bytes: &Bytes) -> bool {
-        let reason = match (op > self.state.applied()).then(|| self.restore(op, bytes)) {
-            Some(Ok(())) => return true,
-            Some(Err(StartError::Snapshot(error))) => error.to_string(),
-            Some(Err(_)) => format!("it does not end at the declared op {op}"),
+    fn replace_service(&mut self, op: OpNumber, service: Service<M>) {
+        (self.service, self.diverged, self.bad_snapshots) = (service, None, 0);
+        self.state.restore(op);
+        self.adopt_applied_membership();
+    }
+
+    /// Streams incoming snapshots to a storage, so that [`Action::InstallLog`] need not carry their bytes.
+    pub(crate) fn set_snapshot_staging(&mut self, staging: Staging) {
+        self.restorer.staging = staging;
+    }
+
+    /// Like [`Self::restore`] for a fetched snapshot. Returns what the storage has to install, or `None` if the snapshot is unusable.
+    pub(super) fn restore_fetched(&mut self, snapshot: IncomingSnapshot) -> Option<(OpNumber, Bytes)> {
+        let op = snapshot.op();
+        let reason = match (op > self.state.applied()).then(|| snapshot.finish()) {
+            Some(Ok((service, bytes))) => {
+                self.replace_service(op, service);
+                return Some((op, bytes));
+            }
+            Some(Err(reason)) => reason,
             None => format!("it ends at op {op}, which is already applied"),
         };
         self.ctx.counters.snapshots_refused += 1;
@@ -252,6 +270,6 @@ impl<M: StateMachine> Replica<M> {
         if self.bad_snapshots >= SNAPSHOT_TRIES {
             self.state.stop(&mut self.ctx, Fatal::Snapshot { reason });
         }
-        false
+        None
     }
 }

@@ -161,8 +161,18 @@ impl<M: StateMachine> Service<M> {
         bytes: &[u8],
         client_sessions_max: usize,
     ) -> Result<(Self, OpNumber), SnapshotError> {
+        Self::restore_parts(machine, std::iter::once(bytes), bytes.len() as u64, client_sessions_max)
+    }
+
+    /// Like [`Self::restore_into`], from the parts that [`snapshot::decode()`] takes.
+    pub(crate) fn restore_parts(
+        machine: M,
+        parts: impl Iterator<Item: AsRef<[u8]>>,
+        total_bytes: u64,
+        client_sessions_max: usize,
+    ) -> Result<(Self, OpNumber), SnapshotError> {
         let Restored { op, clock_ms, history, machine, clients, partial, voters, places } =
-            snapshot::decode(bytes, machine, client_sessions_max)?;
+            snapshot::decode(parts, total_bytes, machine, client_sessions_max)?;
         let trail = Trail::new(op, fingerprint(history, &machine));
         Ok((Self { machine, clock_ms, clients, partial, history, trail, voters, places, changes: None }, op))
     }

@@ -6,7 +6,7 @@
 //! | part | |
 //! |---|---|
 //! | header, 72 bytes | magic, format, version of the image, checksum of all that follows, op, clock, history, contents, length of the image, number of sessions |
-//! | the image | what [`StateMachine::image`] wrote |
+//! | the image | what [`crate::StateMachine::image`] wrote |
 //! | sessions, in order of eviction | `client u64, request u64, result_bytes u32, result` |
 //! | a command in parts | `client u64, request u64, next u16, parts u16, bytes u32` and what is there; zeros: none |
 //!
@@ -21,28 +21,31 @@
 //! The bytes come from a disk or from another replica, so reading is strict: what was not written by
 //! [`Snapshot::encode`] is refused, and memory is taken only for what is there.
 
+mod decode;
 mod measure;
 mod origin;
 mod restore;
+mod staging;
 mod stream;
 mod verifier;
 
+pub(crate) use self::decode::decode;
 pub(crate) use self::measure::Measured;
 pub use self::origin::Origin;
-use self::restore::restore_machine;
-pub(crate) use self::stream::InParts;
-pub(crate) use self::stream::RETAINED_BYTES;
+pub(crate) use self::staging::Staged;
+pub use self::staging::Staging;
 pub use self::stream::SnapshotStream;
+pub(crate) use self::stream::{InParts, PART_BYTES, RETAINED_BYTES};
 pub use self::verifier::Verifier;
 use crate::core::client_table::{ClientTable, Sessions};
-use crate::core::large::{COMMAND_BYTES_MAX, Partial};
+use crate::core::large::Partial;
 use crate::digest::{Chain, Digest};
-use crate::machine::{Image, RestoreError, StateMachine};
+use crate::machine::{Image, RestoreError};
 use crate::wire::place::Places;
 use crate::wire::voters::Electorate;
 use bytes::Bytes;
 use electrode::courtesy::Courtesy;
-use electrode::types::{OpNumber, ReplicaSet};
+use electrode::types::OpNumber;
 use std::fmt;
 use std::fs::File;
 use std::io::{self, Write};
@@ -315,94 +318,38 @@ impl Snapshot {
     }
 }
 
-/// Reads what [`Snapshot::encode`] wrote; `machine` takes the state over.
-pub(crate) fn decode<M: StateMachine>(
-    bytes: &[u8],
-    mut machine: M,
-    client_sessions_max: usize,
-) -> Result<Restored<M>, SnapshotError> {
-    if !bytes.starts_with(&MAGIC) {
-        return Err(SnapshotError::Magic);
-    }
-    let mut rest = bytes;
-    let header: &Header = fixed("header", &mut rest)?;
-    let (found, image_version) = (header.format.get(), header.image_version.get());
-    let format = found & !(ELECTED | PLACED);
-    if !(format == MEASURED || format == COUNTED && image_version == 0) {
-        return Err(SnapshotError::Version(found));
-    }
-    if checksum(&bytes[CHECKED_FROM..]) != header.checksum.get() {
-        return Err(SnapshotError::Checksum);
-    }
-
-    let clock_ms = header.clock_ms.get();
-    restore_machine(header, &mut rest, &mut machine)?;
-
-    let sessions = header.sessions.get();
-    if sessions > client_sessions_max as u64 {
-        return Err(SnapshotError::Sessions { sessions, max: client_sessions_max });
-    }
-    let mut clients = ClientTable::new(client_sessions_max);
-    for known in 0..sessions {
-        let session: &SessionHeader = fixed("sessions", &mut rest)?;
-        let result = take("sessions", &mut rest, session.result_bytes)?;
-        clients.commit(session.client.get(), session.request.get(), |out| out.extend_from_slice(result));
-        if clients.len() as u64 != known + 1 {
-            return Err(SnapshotError::Inconsistent("duplicate session"));
-        }
-    }
-    let row: &PartialHeader = fixed("fragmented command", &mut rest)?;
-    let partial = Partial {
-        client: row.client.get(),
-        request: row.request.get(),
-        next: row.next.get(),
-        parts: row.parts.get(),
-        command: take("fragmented command", &mut rest, row.command_bytes)?.to_vec(),
-    };
-    let waits =
-        partial.next > 0 && partial.next < partial.parts && partial.command.len() <= COMMAND_BYTES_MAX;
-    if !waits && partial != Partial::default() {
-        return Err(SnapshotError::Inconsistent("invalid fragmented command"));
-    }
-    let voters = if found & ELECTED != 0 {
-        let row: &VotersRow = fixed("voters", &mut rest)?;
-        Some(Electorate::new(OpNumber(row.since.get()), ReplicaSet::from_mask(row.voters.get())))
-    } else {
-        None
-    };
-    if voters.is_some_and(|voters| voters.size() == 0) {
-        return Err(SnapshotError::Inconsistent("no voters"));
-    }
-    let mut places = Places::default();
-    if found & PLACED != 0 {
-        let read = Places::parse(std::mem::take(&mut rest)).filter(|places| !places.is_empty());
-        places = read.ok_or(SnapshotError::Inconsistent("invalid member addresses"))?;
-    }
-    if !rest.is_empty() {
-        return Err(SnapshotError::Trailing(rest.len()));
-    }
-    Ok(Restored {
-        op: OpNumber(header.op.get()),
-        clock_ms,
-        history: Chain::seeded(header.history.get()),
-        machine,
-        clients,
-        partial,
-        voters,
-        places,
-    })
-}
-
 const CHECKSUM_SEED: u64 = 0x736e_6170_7368_6f74;
 
+/// The checksum of bytes that come in parts.
+struct Checksum {
+    chain: Chain,
+    missing_bytes: u64,
+}
+
+impl Checksum {
+    fn of_length(bytes: u64) -> Self {
+        Self { chain: Chain::seeded(CHECKSUM_SEED).word(bytes), missing_bytes: bytes }
+    }
+
+    fn add(&mut self, part: &[u8]) {
+        self.chain = self.chain.piece(part);
+        self.missing_bytes = self.missing_bytes.saturating_sub(part.len() as u64);
+    }
+
+    /// `None` until all parts are added.
+    fn value(&self) -> Option<u64> {
+        (self.missing_bytes == 0).then(|| self.chain.value())
+    }
+}
+
 fn checksum(bytes: &[u8]) -> u64 {
-    let (mut chain, mut courtesy) =
-        (Chain::seeded(CHECKSUM_SEED).word(bytes.len() as u64), Courtesy::default());
+    let mut checksum = Checksum::of_length(bytes.len() as u64);
+    let mut courtesy = Courtesy::default();
     for piece in bytes.chunks(32 << 10) {
-        chain = chain.piece(piece);
+        checksum.add(piece);
         courtesy.after_step();
     }
-    chain.value()
+    checksum.chain.value()
 }
 
 /// Whether a file of this length holds what [`Snapshot::encode`] wrote, by its checksum. Takes little memory.
@@ -416,34 +363,19 @@ pub fn verify(file: &File, total_bytes: u64) -> io::Result<Result<(), SnapshotEr
         return Ok(Err(SnapshotError::Magic));
     }
     let expected = u64::from_le_bytes(*front.last_chunk().expect("it ends the front"));
-    let mut chain = Chain::seeded(CHECKSUM_SEED).word(total_bytes - CHECKED_FROM as u64);
+    let mut checksum = Checksum::of_length(total_bytes - CHECKED_FROM as u64);
     let (mut buffer, mut at) = (vec![0; 1 << 20], CHECKED_FROM as u64);
     while at < total_bytes {
         let piece = &mut buffer[..(1 << 20).min(total_bytes - at) as usize];
         file.read_exact_at(piece, at)?;
-        chain = chain.piece(piece);
+        checksum.add(piece);
         at += piece.len() as u64;
     }
-    Ok(if chain.value() == expected { Ok(()) } else { Err(SnapshotError::Checksum) })
+    Ok(if checksum.value() == Some(expected) { Ok(()) } else { Err(SnapshotError::Checksum) })
 }
 
 fn length_u32(bytes: &[u8]) -> U32 {
     u32::try_from(bytes.len()).expect("commands and results are far shorter").into()
-}
-
-fn fixed<'a, T>(what: &'static str, rest: &mut &'a [u8]) -> Result<&'a T, SnapshotError>
-where
-    T: FromBytes + KnownLayout + Immutable + Unaligned,
-{
-    let (value, tail) = T::ref_from_prefix(rest).map_err(|_| SnapshotError::Truncated(what))?;
-    *rest = tail;
-    Ok(value)
-}
-
-fn take<'a>(what: &'static str, rest: &mut &'a [u8], bytes: U32) -> Result<&'a [u8], SnapshotError> {
-    let (value, tail) = rest.split_at_checked(bytes.get() as usize).ok_or(SnapshotError::Truncated(what))?;
-    *rest = tail;
-    Ok(value)
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@ use super::plant::Plant;
 use super::read::LeaseGrant;
 use super::service::Service;
 use super::snapshot::SnapshotError;
+use super::transfer::Restorer;
 use super::{
     Action, Context, NEVER, News, Peers, Replica, ReplicaConfig, ReplicaConfigError, Role, State, Warning,
 };
@@ -132,7 +133,7 @@ impl<M: StateMachine> Replica<M> {
             leadership_transfer: None,
             diverged: None,
             bad_snapshots: 0,
-            machines,
+            restorer: Restorer::new(machines),
             state,
             ctx,
         };

@@ -118,13 +118,14 @@ impl<M: StateMachine> Driver<M> {
     /// Joins an open endpoint, a fresh replica and its storage.
     pub fn new(
         mut endpoint: Endpoint,
-        replica: Replica<M>,
+        mut replica: Replica<M>,
         storage: Box<dyn Storage>,
         log_slots: u32,
     ) -> Result<Self, DriverError> {
         if let Some(fd) = storage.fd() {
             endpoint.wake_on(fd)?;
         }
+        replica.set_snapshot_staging(storage.snapshot_staging());
         let config = replica.config();
         let (me, incarnation) = (config.me, config.incarnation);
         let plants = config.plants;

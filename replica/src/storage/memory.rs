@@ -13,6 +13,7 @@ use super::state_file::{StateFile, incarnation_by_clock};
 use super::{Empty, Opened, Persisted, Progress, Storage, StorageError, past_file, spare};
 use crate::core::Past;
 use crate::core::log::LogEntry;
+use crate::core::snapshot::Staging;
 use crate::storage::Durability;
 
 /// Keeps the state file, if there is a directory for it; log and snapshots stay in the replica's memory. What failed can be tried
@@ -92,6 +93,10 @@ impl Storage for MemoryStorage {
         _entries: &[LogEntry],
     ) -> Result<(), StorageError> {
         Ok(())
+    }
+
+    fn snapshot_staging(&self) -> Staging {
+        Staging::new(|| Box::new(std::io::sink()))
     }
 
     fn snapshot(&mut self, _op: OpNumber, _bytes: Bytes) -> Result<(), StorageError> {

@@ -43,7 +43,7 @@ pub use reader::{Contents, read};
 pub use state_file::FILE as STATE_FILE;
 
 use crate::core::log::LogEntry;
-use crate::core::snapshot::Snapshot;
+use crate::core::snapshot::{Snapshot, Staging};
 use crate::core::{LogState, Past};
 use disk::{Found, Options, Owner};
 use files::{Files, RealFiles};
@@ -108,6 +108,11 @@ pub trait Storage: Send {
         snapshot: Option<(OpNumber, Bytes)>,
         entries: &[LogEntry],
     ) -> Result<(), StorageError>;
+
+    /// Takes the bytes of incoming snapshots as they arrive. By default they are collected in memory for [`Storage::install`].
+    fn snapshot_staging(&self) -> Staging {
+        Staging::default()
+    }
 
     /// Writes a snapshot in the background; the log up to its op is deleted once it is on disk. A newer one
     /// takes the place of one that has not begun.

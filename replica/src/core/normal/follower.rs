@@ -195,8 +195,8 @@ impl<M: StateMachine> Replica<M> {
     }
 
     pub(in crate::core) fn on_catch_up_chunk(&mut self, chunk: &Chunk) {
-        let Self { ctx, state, follower, .. } = self;
-        match follower.download.as_mut().and_then(|download| download.on_chunk(ctx, chunk)) {
+        let Self { ctx, state, follower, restorer, .. } = self;
+        match follower.download.as_mut().and_then(|download| download.on_chunk(ctx, restorer, chunk)) {
             None => {}
             Some(ChunkResult::Partial) => {
                 follower.reset_backoff(ctx);
@@ -204,7 +204,7 @@ impl<M: StateMachine> Replica<M> {
             }
             Some(ChunkResult::Complete(snapshot)) if chunk.op > state.last_op() || ctx.planted(Plant::P5) => {
                 follower.download = None;
-                self.freeze_for(Intent::CatchUp { op: chunk.op, snapshot });
+                self.freeze_for(Intent::CatchUp { snapshot });
             }
             Some(ChunkResult::Complete(_)) => {
                 follower.download = None;

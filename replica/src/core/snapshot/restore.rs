@@ -1,6 +1,6 @@
 //! Loads the image of a snapshot into a state machine, and checks that the two belong together.
 
-use std::io::Read;
+use std::io::{Read, Take};
 
 use electrode::courtesy::Courtesy;
 use zerocopy::IntoBytes;
@@ -12,7 +12,7 @@ use crate::machine_id;
 /// Consumes the image at the start of `rest`.
 pub(super) fn restore_machine(
     header: &Header,
-    rest: &mut &[u8],
+    rest: &mut Take<impl Read>,
     machine: &mut impl StateMachine,
 ) -> Result<(), SnapshotError> {
     let restored = read_image(header, rest, machine);
@@ -42,7 +42,7 @@ pub(super) fn restore_machine(
 
 fn read_image(
     header: &Header,
-    rest: &mut &[u8],
+    rest: &mut Take<impl Read>,
     machine: &mut impl StateMachine,
 ) -> Result<(), SnapshotError> {
     let version = header.image_version.get();
@@ -52,12 +52,13 @@ fn read_image(
             machine.restore(version, &mut Courtesy::default().read(header.image.as_bytes().chain(rest)))?
         );
     }
-    let length = usize::try_from(header.image.get()).unwrap_or(usize::MAX);
-    let (mut image, behind) = rest.split_at_checked(length).ok_or(SnapshotError::Truncated("state"))?;
+    if header.image.get() > rest.limit() {
+        return Err(SnapshotError::Truncated("state"));
+    }
+    let mut image = rest.take(header.image.get());
     machine.restore(version, &mut Courtesy::default().read(&mut image))?;
-    if !image.is_empty() {
+    if image.limit() > 0 {
         return Err(SnapshotError::Inconsistent("the state machine left part of the snapshot unread"));
     }
-    *rest = behind;
     Ok(())
 }

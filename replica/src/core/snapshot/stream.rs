@@ -8,7 +8,7 @@ use std::sync::{Mutex, PoisonError};
 use bytes::{Bytes, BytesMut};
 
 /// Every part but the last is so long.
-pub(super) const PART_BYTES: usize = 64 * 1024;
+pub(crate) const PART_BYTES: usize = 64 * 1024;
 /// Parts that are written ahead of who reads them.
 const AHEAD: usize = 16;
 /// Parts that stay after later ones were read, for what got lost on its way.

@@ -1,6 +1,6 @@
 use super::*;
 use crate::core::service::Service;
-use crate::machine::At;
+use crate::machine::{At, StateMachine};
 use crate::test_store::{Command, Store};
 use crate::wire::batch::BatchEntry;
 use std::io::Read;

@@ -5,7 +5,8 @@ use std::collections::VecDeque;
 use super::*;
 use crate::core::config::WINDOW_BYTES_MAX;
 use crate::core::snapshot::SnapshotStream;
-use crate::core::transfer::{Chunk, ChunkResult, Download, Fetch};
+use crate::core::transfer::{Chunk, ChunkResult, Download, Fetch, Restorer};
+use crate::machine::{Image, Maker};
 use crate::wire::peer::ViewStart;
 
 /// Keeps a leader of three busy for a second, while its followers acknowledge after these delays in milliseconds. Returns the committed
@@ -132,7 +133,11 @@ fn donor_of(ops: u64) -> Replica {
 
 #[test]
 fn a_snapshot_takes_few_round_trips_and_survives_loss() {
-    let snapshot: Bytes = (0..3u32 << 20).flat_map(u32::to_le_bytes).collect();
+    let value: Vec<u8> = (0..3u32 << 20).flat_map(u32::to_le_bytes).collect();
+    let pair = [&[0][..], &(value.len() as u32).to_le_bytes(), &value].concat();
+    let mut state = donor_of(1).service.snapshot(op(1));
+    (state.image, state.contents) = (Image::new(7, move |out| out.write_all(&pair)), 0);
+    let (snapshot, restorer) = (state.encode(), Restorer::<Store>::new(Maker::default()));
     // One block per round trip would take 384.
     for (period, round_trips_max) in [(u64::MAX, 12), (13_001, 25), (997, 450)] {
         let (mut donor, mut ctx) = (donor_of(1), Context::new(0, config(1, 3)));
@@ -142,9 +147,9 @@ fn a_snapshot_takes_few_round_trips_and_survives_loss() {
         let (round_trips, chunks) = transfer(&mut donor, &mut ctx, period, |ctx, response| {
             if let Some(PeerMessage::SnapshotChunk { op, total_bytes, offset, bytes, .. }) = response
                 && let Some(ChunkResult::Complete(whole)) =
-                    download.on_chunk(ctx, &Chunk { op, total_bytes, offset, bytes })
+                    download.on_chunk(ctx, &restorer, &Chunk { op, total_bytes, offset, bytes })
             {
-                assert!(whole == snapshot);
+                assert!(whole.finish::<Store>().unwrap().1 == snapshot);
                 return true;
             }
             download.request(ctx, id(0));

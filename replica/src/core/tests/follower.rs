@@ -208,10 +208,25 @@ fn a_snapshot_that_cannot_be_used_is_fetched_again() {
 
     let mut replica = following(3);
     for tries in 1..=3 {
-        assert!(!replica.restore_fetched(op(3), &bad));
+        let mut snapshot = replica.restorer.start(op(3), bad.len() as u64, 8);
+        snapshot.write(0, &bad, bad.len() as u64);
+        assert_eq!(replica.restore_fetched(snapshot), None);
         assert_eq!(replica.role() == RoleName::Stopped, tries == 3);
     }
     assert!(matches!(drain(&mut replica)[..], [Action::Fatal(Fatal::Snapshot { .. })]));
+}
+
+#[test]
+fn a_download_restarts_if_its_length_changes() {
+    let (_, good) = snapshot_of_three();
+    let mut replica = following(3);
+    from(&mut replica, 0, 0, PeerMessage::StateGone { view: View(0), oldest: op(3) });
+    from(&mut replica, 0, 0, chunk(&good.slice(..50), 0, 10));
+    let actions = from(&mut replica, 0, 0, chunk(&good, 10, good.len()));
+    assert_eq!(sent(&actions, 0), [&PeerMessage::GetSnapshot { op: op(0), offset: 0 }]);
+    from(&mut replica, 0, 0, chunk(&good, 0, good.len()));
+    replica.on_frozen(0, 0);
+    assert_eq!(replica.applied(), op(3));
 }
 
 #[test]

@@ -10,20 +10,20 @@ use bytes::Bytes;
 use electrode::flow::{Limits, Requester};
 use electrode::types::{OpNumber, ReplicaId, View};
 
+use super::{IncomingSnapshot, Restorer};
 use crate::core::config::WINDOW_BYTES_MAX;
 use crate::core::context::{Context, NEVER};
 use crate::core::log::LogEntry;
 use crate::core::news::News;
 use crate::core::snapshot::RETAINED_BYTES;
 use crate::core::status::Transfer;
+use crate::machine::StateMachine;
 use crate::wire::peer::PeerMessage;
 
 /// Ops that may be requested beyond the first missing one.
 const AHEAD_OPS: u64 = 16 * 1024;
 /// Bytes per request. For snapshots, this is part of the wire protocol.
 pub(super) const BLOCK_BYTES: u64 = 32 * 1024;
-/// The most address space that a donor can make the receiver reserve.
-const RESERVED_BYTES_MAX: u64 = 64 << 30;
 /// The interval between progress events. A small snapshot arrives before the first.
 const REPORT_NS: u64 = 5_000_000_000;
 
@@ -39,7 +39,7 @@ fn requester(ctx: &Context, start: u64) -> Requester {
 #[derive(Debug)]
 pub struct Fetched {
     pub keep: OpNumber,
-    pub snapshot: Option<(OpNumber, Bytes)>,
+    pub snapshot: Option<IncomingSnapshot>,
     pub entries: Vec<LogEntry>,
 }
 
@@ -102,7 +102,7 @@ impl Fetch {
     }
 
     fn have(&self) -> OpNumber {
-        let base = self.fetched.snapshot.as_ref().map_or(self.fetched.keep, |(op, _)| *op);
+        let base = self.fetched.snapshot.as_ref().map_or(self.fetched.keep, IncomingSnapshot::op);
         self.fetched.entries.last().map_or(base, |entry| entry.last)
     }
 
@@ -154,21 +154,31 @@ impl Fetch {
         if self.download.is_some() || oldest <= self.have().next() {
             return false;
         }
+        if self.fetched.snapshot.take().is_some() {
+            // The outdated state makes room for the next one.
+            self.fetched.entries.clear();
+            self.early.clear();
+        }
         self.download = Some(Download::new(ctx));
         self.request(ctx);
         true
     }
 
-    pub fn on_chunk(&mut self, ctx: &mut Context, chunk: &Chunk) -> bool {
-        match self.download.as_mut().and_then(|download| download.on_chunk(ctx, chunk)) {
+    pub fn on_chunk(
+        &mut self,
+        ctx: &mut Context,
+        restorer: &Restorer<impl StateMachine>,
+        chunk: &Chunk,
+    ) -> bool {
+        match self.download.as_mut().and_then(|download| download.on_chunk(ctx, restorer, chunk)) {
             None => return false,
             Some(ChunkResult::Partial) => {}
-            Some(ChunkResult::Complete(bytes)) => {
+            Some(ChunkResult::Complete(snapshot)) => {
                 self.download = None;
                 if chunk.op > self.have() {
                     self.fetched.entries.clear();
                     self.early.clear();
-                    self.fetched.snapshot = Some((chunk.op, bytes));
+                    self.fetched.snapshot = Some(snapshot);
                 }
                 self.requester = requester(ctx, self.have().0);
             }
@@ -189,14 +199,14 @@ pub struct Chunk {
 #[derive(Debug)]
 pub enum ChunkResult {
     Partial,
-    Complete(Bytes),
+    Complete(IncomingSnapshot),
 }
 
-/// An incoming snapshot. Its op and length are 0 until the donor reports them.
+/// Requests a snapshot. Its op and length are 0 until the donor reports them.
 #[derive(Debug)]
 pub struct Download {
     op: OpNumber,
-    bytes: Vec<u8>,
+    snapshot: Option<IncomingSnapshot>,
     total_bytes: u64,
     requester: Requester,
     report_at: u64,
@@ -205,7 +215,7 @@ pub struct Download {
 impl Download {
     pub fn new(ctx: &Context) -> Self {
         let (requester, report_at) = (requester(ctx, 0), ctx.now + REPORT_NS);
-        Self { op: OpNumber(0), bytes: Vec::new(), total_bytes: 0, requester, report_at }
+        Self { op: OpNumber(0), snapshot: None, total_bytes: 0, requester, report_at }
     }
 
     pub fn status(&self) -> Option<Transfer> {
@@ -227,7 +237,12 @@ impl Download {
     }
 
     /// Returns `None` if the chunk is of no use.
-    pub fn on_chunk(&mut self, ctx: &mut Context, chunk: &Chunk) -> Option<ChunkResult> {
+    pub fn on_chunk(
+        &mut self,
+        ctx: &mut Context,
+        restorer: &Restorer<impl StateMachine>,
+        chunk: &Chunk,
+    ) -> Option<ChunkResult> {
         if chunk.op > self.op && chunk.offset == 0 {
             // The donor has a newer snapshot, and answers any request with its first block.
             *self = Self { op: chunk.op, report_at: self.report_at, ..Self::new(ctx) };
@@ -243,16 +258,20 @@ impl Download {
         if chunk.op != self.op || !self.requester.on_received(ctx.now, chunk.offset..end) {
             return None;
         }
-        if self.bytes.is_empty() {
-            // Growing the buffer would stall the replica for too long. Pages are allocated as they are written.
-            let _ = self.bytes.try_reserve_exact(chunk.total_bytes.min(RESERVED_BYTES_MAX) as usize);
+        if self.snapshot.is_some() && chunk.total_bytes != self.total_bytes {
+            // Either length may be the wrong one.
+            *self = Self { report_at: self.report_at, ..Self::new(ctx) };
+            return Some(ChunkResult::Partial);
         }
         self.total_bytes = chunk.total_bytes;
-        self.bytes.resize(self.bytes.len().max(end as usize), 0);
-        self.bytes[chunk.offset as usize..end as usize].copy_from_slice(&chunk.bytes);
         let bytes = self.requester.received();
+        self.snapshot
+            .get_or_insert_with(|| {
+                restorer.start(chunk.op, chunk.total_bytes, ctx.config.client_sessions_max)
+            })
+            .write(chunk.offset, &chunk.bytes, bytes);
         if bytes >= self.total_bytes {
-            return Some(ChunkResult::Complete(std::mem::take(&mut self.bytes).into()));
+            return self.snapshot.take().map(ChunkResult::Complete);
         }
         if ctx.now >= self.report_at {
             self.report_at = ctx.now + REPORT_NS;

@@ -2,6 +2,8 @@
 
 mod donor;
 mod fetch;
+mod incoming;
 
 pub use donor::Donor;
 pub use fetch::{Chunk, ChunkResult, Download, Fetch, Fetched};
+pub use incoming::{IncomingSnapshot, Restorer};

@@ -12,12 +12,13 @@ use electrode::types::{OpNumber, ReplicaId, View};
 use super::journal::Journal;
 use super::queue::{Command, Installation, QUEUED_BYTES_MAX, Queue, Shared};
 use super::snapshot_file::Source;
+use super::staging::StagingArea;
 use super::syncer::{SYNCS_PER_WINDOW, Syncer};
 use super::watermark::Watermark;
 use super::worker::{Housekeeper, Writer};
 use super::{Numbers, Options, Owner};
 use crate::core::log::LogEntry;
-use crate::core::snapshot::Snapshot;
+use crate::core::snapshot::{Snapshot, Staging};
 use crate::core::{Electorate, Past};
 use crate::storage::encoder::leave_the_cpu;
 use crate::storage::files::Files;
@@ -30,6 +31,7 @@ pub(super) struct DiskStorage {
     state: StateFile,
     shared: Arc<Shared>,
     workers: Workers,
+    staging: StagingArea,
     /// Last op that was queued.
     end: OpNumber,
     /// Last op that was reported as durable.
@@ -101,6 +103,7 @@ impl DiskStorage {
         }));
         let writer =
             Writer { shared: Arc::clone(&shared), journal, files: Arc::clone(&files), watermark, mode };
+        let staging = StagingArea::new(owner, numbers.clone());
         let housekeeper =
             Housekeeper { shared: Arc::clone(&shared), files: Arc::clone(&files), owner, numbers };
         let thread = |name: &str, worker: Box<dyn FnOnce() + Send>| {
@@ -123,7 +126,17 @@ impl DiskStorage {
             stepper.map(|(writer, housekeeper)| Stepper { writer, housekeeper, syncer: Arc::clone(&syncer) });
         let (workers, end) = (Workers { threads, writer, syncer, polled }, progress.durable);
         Ok((
-            Self { files, state, shared, workers, end, reported: end, loss_window, saved: (0, None) },
+            Self {
+                files,
+                state,
+                shared,
+                workers,
+                staging,
+                end,
+                reported: end,
+                loss_window,
+                saved: (0, None),
+            },
             stepper,
         ))
     }
@@ -215,6 +228,8 @@ impl Storage for DiskStorage {
         snapshot: Option<(OpNumber, Bytes)>,
         entries: &[LogEntry],
     ) -> Result<(), StorageError> {
+        let snapshot = snapshot.map(|(op, bytes)| (op, self.staging.take(op, bytes)));
+        self.wait(|_| true)?;
         let (done, result) = mpsc::channel();
         let install = Installation { view, keep, snapshot, entries: entries.to_vec(), done };
         self.shared.push(&mut self.shared.lock(), Command::Install(install));
@@ -222,6 +237,10 @@ impl Storage for DiskStorage {
         let progress = result.recv().expect("an answer comes before the command counts as done")?;
         (self.end, self.reported) = (progress.durable, progress.durable);
         Ok(())
+    }
+
+    fn snapshot_staging(&self) -> Staging {
+        self.staging.staging(&self.files, &self.shared)
     }
 
     fn snapshot(&mut self, op: OpNumber, bytes: Bytes) -> Result<(), StorageError> {

@@ -4,7 +4,6 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use electrode::types::{OpNumber, View};
 
 use super::appender::Appender;
@@ -13,6 +12,7 @@ use super::record::{self, Install};
 use super::replay::Replayed;
 use super::segment;
 use super::snapshot_file::{self, SnapshotRef};
+use super::staging::Incoming;
 use super::watermark::Position;
 use super::{Numbers, Options, Owner, Placed};
 use crate::core::log::LogEntry;
@@ -112,7 +112,7 @@ impl Journal {
         &mut self,
         view: View,
         keep: OpNumber,
-        snapshot: Option<(OpNumber, Bytes)>,
+        snapshot: Option<(OpNumber, Incoming)>,
         entries: &[LogEntry],
     ) -> Result<(), StorageError> {
         // One that is not newer than ours says nothing new.
@@ -127,8 +127,11 @@ impl Journal {
         self.replay_bytes += placed.map(|placed| placed.replay_bytes).sum::<u64>();
         // The file takes effect with the record that refers to it.
         let snapshot = snapshot
-            .map(|(op, bytes)| {
-                snapshot_file::write(&*self.files, self.owner, self.numbers.next(), op, &bytes)
+            .map(|(op, incoming)| match incoming {
+                Incoming::File(file) => file.finish(),
+                Incoming::Bytes(bytes) => {
+                    snapshot_file::write(&*self.files, self.owner, self.numbers.next(), op, &bytes)
+                }
             })
             .transpose()?;
         let install = Install { view, keep, snapshot, entries: entries().count() as u64 };

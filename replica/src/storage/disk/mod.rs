@@ -47,6 +47,7 @@ mod record;
 mod replay;
 mod segment;
 mod snapshot_file;
+mod staging;
 mod syncer;
 mod watermark;
 mod worker;

@@ -8,6 +8,7 @@ use electrode::types::OpNumber;
 use super::handle::{DiskStorage, Stepper};
 use super::journal::Journal;
 use super::replay::{self, Replayed};
+use super::staging::Incoming;
 use super::watermark::{self, Watermark};
 use super::{Numbers, Options, Owner, segment, snapshot_file, syncer};
 use crate::core::LogState;
@@ -139,7 +140,12 @@ pub(in crate::storage) fn open(
     })?;
     if orphan.is_some() {
         let first = journal.end().segment;
-        journal.install(installed, OpNumber(0), orphan.clone(), &[])?;
+        journal.install(
+            installed,
+            OpNumber(0),
+            orphan.clone().map(|(op, bytes)| (op, Incoming::Bytes(bytes))),
+            &[],
+        )?;
         journal.commit()?;
         syncer::sync_segments(&*files, first, journal.end().segment)?;
         (snapshot, log) = (orphan, Vec::new());

@@ -5,11 +5,11 @@ use std::os::fd::OwnedFd;
 use std::sync::mpsc::Sender;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 
-use bytes::Bytes;
 use electrode::types::{OpNumber, View};
 use rustix::event::{EventfdFlags, eventfd};
 
 use super::snapshot_file::{SnapshotRef, Source};
+use super::staging::Incoming;
 use super::syncer::Backlog;
 use crate::core::log::LogEntry;
 use crate::storage::{Progress, StorageError};
@@ -28,7 +28,7 @@ pub(super) enum Command {
 pub(super) struct Installation {
     pub(super) view: View,
     pub(super) keep: OpNumber,
-    pub(super) snapshot: Option<(OpNumber, Bytes)>,
+    pub(super) snapshot: Option<(OpNumber, Incoming)>,
     pub(super) entries: Vec<LogEntry>,
     pub(super) done: Sender<Result<Progress, StorageError>>,
 }

@@ -18,7 +18,7 @@ const VERSION: u32 = 1;
 
 #[repr(C)]
 #[derive(Copy, Clone, PartialEq, Eq, FromBytes, IntoBytes, Immutable, KnownLayout, Unaligned)]
-struct Header {
+pub(super) struct Header {
     magic: [u8; 8],
     version: U32,
     id: u8,
@@ -137,7 +137,7 @@ pub(super) fn write_state(
 }
 
 fn write_body(
-    file: &mut Unfinished<'_>,
+    file: &mut Unfinished<&dyn Files>,
     state: &Snapshot,
     earlier: Option<&Measured>,
     go_on: impl Fn() -> io::Result<()>,
@@ -218,7 +218,7 @@ pub(super) fn newest(files: &dyn Files, owner: Owner) -> Result<Option<(OpNumber
     Ok(found.into_iter().rev().find_map(|snapshot| Some((snapshot.op, read(files, owner, snapshot).ok()?))))
 }
 
-fn header(owner: Owner, snapshot: SnapshotRef) -> Header {
+pub(super) fn header(owner: Owner, snapshot: SnapshotRef) -> Header {
     Header {
         magic: MAGIC,
         version: VERSION.into(),

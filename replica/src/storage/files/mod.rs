@@ -12,6 +12,7 @@ pub use sim::{Fault, SimFiles};
 pub(crate) use unsynced::Unsynced;
 
 use std::io;
+use std::ops::Deref;
 use std::path::PathBuf;
 
 use crate::storage::StorageError;
@@ -77,19 +78,19 @@ pub trait FileWriter: Send {
 }
 
 /// A file that gets its name when all of it is on disk: until then the name stands for what it was before.
-pub(crate) struct Unfinished<'a> {
-    files: &'a dyn Files,
-    name: &'a str,
+pub(crate) struct Unfinished<F> {
+    files: F,
+    name: String,
     file: Box<dyn FileWriter>,
     unsynced_bytes: usize,
 }
 
-impl<'a> Unfinished<'a> {
-    pub(crate) fn create(files: &'a dyn Files, name: &'a str) -> Result<Self, StorageError> {
+impl<F: Deref<Target: Files>> Unfinished<F> {
+    pub(crate) fn create(files: F, name: &str) -> Result<Self, StorageError> {
         let file = files
             .create(&format!("{name}{UNFINISHED}"))
             .map_err(StorageError::io("writing", files.path(name)))?;
-        Ok(Self { files, name, file, unsynced_bytes: 0 })
+        Ok(Self { files, name: name.into(), file, unsynced_bytes: 0 })
     }
 
     pub(crate) fn write(&mut self, bytes: &[u8]) -> Result<(), StorageError> {
@@ -104,7 +105,7 @@ impl<'a> Unfinished<'a> {
             }
             Ok(())
         };
-        write().map_err(StorageError::io("writing", self.files.path(self.name)))
+        write().map_err(StorageError::io("writing", self.files.path(&self.name)))
     }
 
     pub(crate) fn can_rewrite(&self) -> bool {
@@ -113,17 +114,17 @@ impl<'a> Unfinished<'a> {
 
     /// Replaces the first bytes. This must be the last write.
     pub(crate) fn rewrite_start(&mut self, bytes: &[u8]) -> Result<(), StorageError> {
-        self.file.write_at(0, bytes).map_err(StorageError::io("writing", self.files.path(self.name)))
+        self.file.write_at(0, bytes).map_err(StorageError::io("writing", self.files.path(&self.name)))
     }
 
     /// The file, open at its end.
     pub(crate) fn finish(mut self) -> Result<Box<dyn FileWriter>, StorageError> {
         let mut finish = || -> io::Result<()> {
             self.file.sync()?;
-            self.files.rename(&format!("{}{UNFINISHED}", self.name), self.name)?;
+            self.files.rename(&format!("{}{UNFINISHED}", self.name), &self.name)?;
             self.files.sync_dir()
         };
-        finish().map_err(StorageError::io("writing", self.files.path(self.name)))?;
+        finish().map_err(StorageError::io("writing", self.files.path(&self.name)))?;
         Ok(self.file)
     }
 }

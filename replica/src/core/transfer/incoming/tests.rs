@@ -1,0 +1,107 @@
+use std::io::Read;
+use std::sync::atomic::AtomicUsize;
+
+use super::*;
+use crate::core::snapshot::Snapshot;
+use crate::machine::{At, Halt, Image, RestoreError};
+
+const OP: OpNumber = OpNumber(3);
+const POISON: u8 = 0xff;
+
+/// Counts the bytes that it restores, and panics at a read that starts with [`POISON`].
+#[derive(Debug, Default)]
+struct Counter(Arc<AtomicUsize>);
+
+impl StateMachine for Counter {
+    fn apply(&mut self, _: &[u8], _: At, _: &mut Vec<u8>) -> Result<(), Halt> {
+        Ok(())
+    }
+
+    fn read(&self, _: &[u8], _: &mut Vec<u8>) {}
+
+    fn image(&self) -> Image {
+        Image::new(0, |_| Ok(()))
+    }
+
+    fn restore(&mut self, _: u32, image: &mut dyn Read) -> Result<(), RestoreError> {
+        let mut buffer = [0; 100];
+        while let bytes @ 1.. = image.read(&mut buffer)? {
+            assert_ne!(buffer[0], POISON);
+            self.0.fetch_add(bytes, Ordering::SeqCst);
+        }
+        Ok(())
+    }
+}
+
+fn snapshot(total_bytes: usize) -> Vec<u8> {
+    let empty = Service::<Counter>::new(8).snapshot(OP);
+    let (length, pattern) = (total_bytes - empty.encode().len(), Vec::from_iter(0..POISON));
+    let image =
+        Image::new(0, move |out| out.write_all(&pattern.repeat(length / pattern.len() + 1)[..length]));
+    Snapshot { image, ..empty }.encode().into()
+}
+
+fn start(op: OpNumber, total_bytes: usize) -> (IncomingSnapshot, Arc<AtomicUsize>) {
+    let restored = Arc::default();
+    let counter = Arc::clone(&restored);
+    let restorer = Restorer::new(Maker::new(move || Counter(Arc::clone(&counter))));
+    (restorer.start(op, total_bytes as u64, 8), restored)
+}
+
+#[test]
+fn the_receiver_waits_for_the_state_machine() {
+    let bytes = snapshot(2 * QUEUED_BYTES);
+    let ((mut incoming, restored), mut received) = (start(OP, bytes.len()), 0);
+    for chunk in bytes.chunks(30_000) {
+        incoming.write(received as u64, chunk, (received + chunk.len()) as u64);
+        received += chunk.len();
+        assert!(received - restored.load(Ordering::SeqCst) <= QUEUED_BYTES + 3 * PART_BYTES);
+    }
+    assert!(incoming.finish::<Counter>().unwrap().1 == bytes);
+}
+
+#[test]
+fn chunks_may_overlap_and_come_in_any_order() {
+    for length in [200, PART_BYTES, 2 * PART_BYTES - 1, 2 * PART_BYTES, 2 * PART_BYTES + 1] {
+        let (bytes, (mut incoming, _)) = (snapshot(length), start(OP, length));
+        for offset in (0..length).step_by(999).rev().chain([0]) {
+            let received = if offset == 0 { length as u64 } else { 0 };
+            incoming.write(offset as u64, &bytes[offset..length.min(offset + 1300)], received);
+        }
+        assert!(incoming.finish::<Counter>().unwrap().1 == bytes);
+    }
+}
+
+#[test]
+fn a_corrupt_or_mislabelled_snapshot_is_refused() {
+    let good = snapshot(3 * PART_BYTES);
+    let refusal = |op, bytes: &[u8]| {
+        let (mut incoming, _) = start(op, bytes.len());
+        incoming.write(0, bytes, bytes.len() as u64);
+        incoming.finish::<Counter>().map(drop).unwrap_err()
+    };
+    for (at, reason) in [
+        (0, "not a snapshot"),
+        (60, "checksum"),
+        (72, "panicked"),
+        (73, "checksum"),
+        (2 * PART_BYTES, "checksum"),
+    ] {
+        let mut bytes = good.clone();
+        bytes[at] = POISON;
+        assert!(refusal(OP, &bytes).contains(reason), "byte {at}");
+    }
+    assert!(refusal(OP, &good[..2 * PART_BYTES]).contains("checksum"));
+    assert!(refusal(OP.next(), &good).contains("declared op"));
+}
+
+#[test]
+fn an_abandoned_snapshot_frees_its_state_machine() {
+    let bytes = snapshot(3 * PART_BYTES);
+    for received in [0, 2 * PART_BYTES, bytes.len()] {
+        let (mut incoming, restored) = start(OP, bytes.len());
+        incoming.write(0, &bytes[..received], received as u64);
+        drop(incoming);
+        assert_eq!(Arc::strong_count(&restored), 1);
+    }
+}
