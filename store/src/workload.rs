@@ -200,6 +200,8 @@ struct Run<'a> {
     by_id: HashMap<u64, usize, ahash::RandomState>,
     /// Sessions whose packet is to be sent.
     outbox: Vec<usize>,
+    /// The datagrams of large commands and results. They are copied, because each ack replaces what a session has to send.
+    fragments: Vec<Vec<u8>>,
     command: Vec<u8>,
     phase: Phase,
     window_start: Option<Instant>,
@@ -234,6 +236,7 @@ impl<'a> Run<'a> {
             arrivals: load.rate.map(|rate| Arrivals::new(start, rate, load.clients).together(load.together)),
             by_id,
             outbox: Vec::with_capacity(load.clients),
+            fragments: Vec::new(),
             command: Vec::new(),
             phase: Phase::WarmUp,
             window_start: None,
@@ -364,11 +367,7 @@ impl<'a> Run<'a> {
         match client.session.on_packet(self.group, packet, now) {
             Step::Wait(_) => {}
             // The next window of a large command or result is not a retry.
-            Step::Send if is_transfer => {
-                if !self.outbox.contains(&index) {
-                    self.outbox.push(index);
-                }
-            }
+            Step::Send if is_transfer => self.fragments.extend(client.session.packets().map(<[u8]>::to_vec)),
             Step::Send => self.again(index),
             Step::Done => {
                 let verdict = client.model.check(client.session.result(packet));
@@ -468,6 +467,10 @@ impl<'a> Run<'a> {
     }
 
     fn send(&mut self, link: &mut Link) -> io::Result<()> {
+        if !self.fragments.is_empty() {
+            link.send(self.group, self.leader, self.fragments.iter().map(Vec::as_slice))?;
+            self.fragments.clear();
+        }
         if self.outbox.is_empty() {
             return Ok(());
         }

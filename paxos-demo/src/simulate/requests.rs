@@ -120,7 +120,7 @@ impl World {
         let now = self.clients.instant(self.now);
         let Clients { group, all, .. } = &mut self.clients;
         let Client { session, rows, command, after, .. } = &mut all[index];
-        let mut happened = None;
+        let (mut happened, due) = (None, session.resend_at());
         rows.receive(group, datagram.payload(bytes), now, |packet| {
             if !session.is_busy() {
                 return;
@@ -137,6 +137,9 @@ impl World {
             happened = Some((step, answer));
         });
         if let Some((step, answer)) = happened {
+            if matches!(step, Step::Wait(until) if until != due) {
+                self.plan_client(index);
+            }
             self.client_step(index, step, answer);
         }
     }

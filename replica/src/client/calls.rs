@@ -71,12 +71,16 @@ impl Calls {
             return self.answered.push((call, Err(WriteError::NotApplied(Reason::TooLong { bytes, max }))));
         }
         let index = self.free.pop().unwrap_or_else(|| {
-            self.lines.push(Line { session: Session::new(self.target).with_discovery(), id: 0, call: None });
+            let mut session = Session::new(self.target).with_discovery();
+            if let Some(first) = self.lines.first() {
+                session = session.timed_like(&first.session);
+            }
+            self.lines.push(Line { session, id: 0, call: None });
             self.lines.len() - 1
         });
         let line = &mut self.lines[index];
         if let Some(ticket) = call.ticket {
-            line.session = Session::of_ticket(ticket).with_discovery();
+            line.session = Session::of_ticket(ticket).with_discovery().timed_like(&line.session);
         }
         line.session.set_target(self.target);
         line.session.begin_as(&self.group, call.verb, &call.bytes, now);
@@ -168,7 +172,7 @@ impl Calls {
         let Some(call) = line.call.take() else { return };
         if call.ticket.is_some() {
             // That session is its caller's.
-            line.session = Session::new(self.target).with_discovery();
+            line.session = Session::new(self.target).with_discovery().timed_like(&line.session);
             let old = std::mem::take(&mut line.id);
             self.forget(old, index);
         }

@@ -14,7 +14,12 @@ pub(crate) struct Packets {
 impl Packets {
     /// Appends one.
     pub fn push(&mut self, number: usize, packet: &[u8]) {
-        self.bytes.extend_from_slice(packet);
+        self.push_with(number, |out| out.extend_from_slice(packet));
+    }
+
+    /// Appends the packet that `write` appends to its argument.
+    pub fn push_with(&mut self, number: usize, write: impl FnOnce(&mut Vec<u8>)) {
+        write(&mut self.bytes);
         self.packets.push((number, self.bytes.len()));
     }
 
@@ -45,8 +50,13 @@ impl Packets {
 
     /// Forgets all of them.
     pub fn clear(&mut self) {
+        self.clear_to(KEPT_BYTES);
+    }
+
+    /// Forgets all of them, and keeps at most `capacity` bytes of memory.
+    pub fn clear_to(&mut self, capacity: usize) {
         self.bytes.clear();
-        self.bytes.shrink_to(KEPT_BYTES);
+        self.bytes.shrink_to(capacity);
         self.packets.clear();
     }
 }

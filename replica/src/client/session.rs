@@ -6,10 +6,9 @@
 //! command is executed once. When the client gives up it cannot know whether the command was executed: the
 //! session ends there ([`Session::renew`] starts another), for a late copy must not meet a reused number.
 //!
-//! A command that does not fit a datagram goes out in windows of numbered parts: the next window when the leader
-//! says what it has (`transfer`). It is executed only once all parts were there, so as long as the last part was not
-//! sent nothing can have been applied. A result that does not fit is pulled in the same way; if the leader does
-//! not have it any more, the session reads again.
+//! A command that does not fit a datagram goes out in fragments (`upload`), within a congestion window (`flow`). Nothing can have
+//! been applied until the last fragment is sent. A result that does not fit is requested in blocks (`download`); if the leader no
+//! longer has it, the session reads again.
 //!
 //! Reads change nothing, so none of this matters to them: they may be executed any
 //! number of times, take no number from the writes ([`READ`]), and one without an answer has not been applied.
@@ -19,9 +18,13 @@ mod answers;
 mod copies;
 mod cutting;
 mod discovery;
+mod download;
 mod error;
+mod flow;
 mod group;
+mod timer;
 mod transfer;
+mod upload;
 
 use std::hash::{BuildHasher, Hasher};
 use std::marker::PhantomData;
@@ -29,12 +32,14 @@ use std::time::{Duration, Instant};
 
 use self::copies::Copies;
 use self::discovery::Discovery;
-use self::transfer::{Pull, Upload};
+use self::download::{Download, Prefix};
+use self::timer::ResponseTime;
+use self::upload::Upload;
 use super::Ticket;
+use super::packets::Packets;
 use crate::machine::Verb;
-use crate::wire::message::{ClientRequest, LOCAL, Packet, READ, part_bytes_max};
+use crate::wire::message::{ClientRequest, LOCAL, Packet, READ, WINDOW_PARTS, part_bytes_max};
 use electrode::abi::HEADER_BYTES;
-use electrode::flow::Rtt;
 use electrode::types::View;
 
 pub use error::RequestError;
@@ -49,13 +54,12 @@ pub fn random_id() -> u64 {
 
 /// Longest command or fragment that goes in one packet to a member that is near.
 const NEAR_BYTES_MAX: usize = 16 * 1024;
-/// A probe waits for at least this fraction of the retry interval.
-const PROBE_DIVISOR: u32 = 16;
 
 /// What to do next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Send [`Session::packets`] to [`Session::target`]. The session's id may have changed: whoever finds sessions by it looks again.
+    /// Send [`Session::packets`] to [`Session::target`], before the next step replaces them.
+    /// The session's id may have changed: whoever finds sessions by it looks again.
     Send,
     /// Nothing until then, unless a reply comes.
     Wait(Instant),
@@ -93,21 +97,26 @@ pub struct Session<C = ()> {
     near: Option<usize>,
     /// Whom the request under way went to last.
     asked: usize,
-    /// Datagrams of the request, back to back, each of `stride` bytes but the last.
+    /// The request, if it fits a datagram.
     packet: Vec<u8>,
-    stride: usize,
-    /// Of a command in parts.
-    upload: Option<Upload>,
-    /// Of a result in parts.
-    pull: Option<Pull>,
+    /// What the upload or download sends next.
+    burst: Packets,
+    upload: Option<Box<Upload>>,
+    download: Option<Box<Download>>,
+    /// Of a download that timed out.
+    prefix: Option<Box<Prefix>>,
     /// What came in parts.
     pulled: Vec<u8>,
     started: Instant,
     resend_at: Instant,
     pause: Duration,
-    /// The response time of requests that fit a datagram and cross the network.
-    rtt: Rtt,
-    /// When such a request is repeated to the same member before the first retry.
+    /// The first retry interval of this request.
+    retry: Duration,
+    /// Of writes and of reads that cross the network.
+    response_times: [ResponseTime; 2],
+    /// When the request started or last followed a rejection. `None` once its response time is measured.
+    waits_since: Option<Instant>,
+    /// When a request that fits a datagram is repeated to the same member before the first retry.
     probe_at: Option<Instant>,
     copies: Copies,
     /// Sends since there was progress, whole or not.
@@ -160,14 +169,17 @@ impl<C> Session<C> {
             left: None,
             near: None,
             packet: Vec::new(),
-            stride: 1,
+            burst: Packets::default(),
             upload: None,
-            pull: None,
+            download: None,
+            prefix: None,
             pulled: Vec::new(),
             started: now,
             resend_at: now,
             pause: Duration::ZERO,
-            rtt: Rtt::default(),
+            retry: Duration::ZERO,
+            response_times: Default::default(),
+            waits_since: None,
             probe_at: None,
             copies: Copies::none(now),
             tries: 0,
@@ -224,13 +236,12 @@ impl<C> Session<C> {
 
     /// What is to be sent: one datagram, or a window of parts.
     pub fn packets(&self) -> impl Iterator<Item = &[u8]> {
-        if let Some((_, query)) = self.query() {
-            return query.chunks(query.len());
-        }
-        match &self.pull {
-            Some(pull) => pull.packet.chunks(pull.packet.len().max(1)),
-            None => self.packet.chunks(self.stride),
-        }
+        let single = match self.query() {
+            Some((_, query)) => Some(&query[..]),
+            None => (self.upload.is_none() && self.download.is_none()).then_some(&self.packet[..]),
+        };
+        let burst = self.burst.iter().take_while(move |_| single.is_none()).map(|(_, packet)| packet);
+        single.filter(|packet| !packet.is_empty()).into_iter().chain(burst)
     }
 
     /// Bytes of all that is to be sent.
@@ -256,7 +267,7 @@ impl<C> Session<C> {
 
     /// Length of the result that comes in parts, if one does.
     pub fn pull_bytes(&self) -> Option<usize> {
-        self.pull.as_ref().map(Pull::total_bytes)
+        self.download.as_ref().map(|download| download.total_bytes())
     }
 
     /// Whether a request is under way.
@@ -271,7 +282,10 @@ impl<C> Session<C> {
 
     /// When [`Session::on_time`] has something to do.
     pub fn resend_at(&self) -> Instant {
-        let at = self.probe_at.unwrap_or(self.resend_at);
+        let at = self
+            .probe_at
+            .or_else(|| self.retransmit_at())
+            .map_or(self.resend_at, |at| at.min(self.resend_at));
         self.discovery.as_ref().map_or(at, |discovery| discovery.due.min(at))
     }
 
@@ -308,8 +322,10 @@ impl<C> Session<C> {
         };
         self.pulled = Vec::new();
         self.busy = true;
-        self.started = now;
-        self.pause = group.retry();
+        (self.started, self.waits_since) = (now, Some(now));
+        let (is_near, response_time) = (self.is_near(), self.response_times[usize::from(self.is_read())]);
+        self.retry = if is_near { group.retry() } else { response_time.retry(group) };
+        self.pause = self.retry;
         self.resend_at = now + self.pause;
         self.copies = Copies::none(now);
         (self.tries, self.redirects) = (1, 0);
@@ -317,27 +333,43 @@ impl<C> Session<C> {
         self.reason = "no response";
         self.short_for = self.short_for.saturating_sub(1);
         let payload_bytes = group.payload_bytes(self.short_for > 0);
-        let is_near = self.near == Some(self.target);
         if command.len() <= if is_near { NEAR_BYTES_MAX } else { part_bytes_max(payload_bytes) } {
             let request = ClientRequest { client: self.id, request: self.request, attempt: 0, command };
             group.encode_request(&request, &mut self.packet);
-            self.stride = self.packet.len();
         } else {
-            self.send_in_parts(Upload::new(command, if is_near { NEAR_BYTES_MAX } else { payload_bytes }));
+            let upload =
+                Upload::new(command, if is_near { NEAR_BYTES_MAX } else { payload_bytes }, self.target);
+            self.upload.insert(Box::new(upload)).start(group, !is_near, now);
+            if let Some(at) = self.retransmit_at() {
+                // The path has been measured, perhaps by another session.
+                self.retry = self.retry.max(timer::bounded(group, (at - now) * 2));
+                (self.pause, self.resend_at) = (self.retry, now + self.retry);
+            }
         }
         self.write_packets(group, now);
         self.restart_discovery(group, now);
-        if let Some(timeout) = self.rtt.timeout_ns().filter(|_| self.is_timed()) {
-            self.schedule_probe(
-                group,
-                now + Duration::from_nanos(timeout).max(group.retry() / PROBE_DIVISOR),
-            );
+        if !is_near
+            && self.upload.is_none()
+            && let Some(timeout) = response_time.probe(group)
+        {
+            self.schedule_probe(group, now + timeout);
         }
     }
 
-    /// Whether the response time is a sample of the round trip. After a probe it is an upper bound.
-    fn is_timed(&self) -> bool {
-        self.tries == 1 && self.upload.is_none() && self.near != Some(self.target)
+    fn is_near(&self) -> bool {
+        self.near == Some(self.target)
+    }
+
+    /// Records the first response to a request that crossed the network, and returns since when it was awaited.
+    fn measure(&mut self, now: Instant) -> Option<Instant> {
+        let since = self.waits_since.take().filter(|_| !self.is_near())?;
+        self.response_times[usize::from(self.is_read())].record(now - self.started, self.tries > 1);
+        Some(since)
+    }
+
+    /// Starts with the response times that another session has measured.
+    pub(super) fn timed_like(self, other: &Self) -> Self {
+        Self { response_times: other.response_times, ..self }
     }
 
     fn schedule_probe(&mut self, group: &Group, at: Instant) {
@@ -350,17 +382,14 @@ impl<C> Session<C> {
         if let Some(discovery) = &mut self.discovery {
             discovery.on_request_sent(now);
         }
-        let attempt = self.copies.next_attempt();
-        let whole = match &self.upload {
+        let (attempt, wants_sack) = (self.copies.next_attempt(), !self.is_near());
+        let whole = match &mut self.upload {
             None => {
                 group.set_attempt(&mut self.packet, attempt);
                 true
             }
             Some(upload) => {
-                let whole = upload.is_last_window();
-                let attempt = if whole { attempt } else { 0 };
-                upload.write(group, (self.id, self.request), attempt, &mut self.packet);
-                whole
+                upload.write(group, (self.id, self.request), attempt, wants_sack, &mut self.burst)
             }
         };
         // A window without the end of the command changes nothing, and is no copy that waits for an answer.
@@ -376,6 +405,9 @@ impl<C> Session<C> {
             // Each interval is twice as long as all before it.
             self.schedule_probe(group, now + 2 * now.saturating_duration_since(self.started));
             return Step::Send;
+        }
+        if now < self.resend_at && self.retransmit_at().is_some_and(|at| now >= at) {
+            return self.retransmit(group, now);
         }
         if !self.busy || now < self.resend_at {
             return self.discover(group, now);
@@ -401,13 +433,14 @@ impl<C> Session<C> {
             return Step::Failed(error);
         }
         // A question that was lost is asked once more; then the result counts as gone.
-        if let Some(pull) = &mut self.pull
-            && pull.ask_again(group, self.id, self.request)
-        {
-            self.resend_at = (now + group.retry()).min(self.deadline(group)).max(now);
-            return Step::Send;
+        if self.download.as_mut().is_some_and(|download| download.retry()) {
+            self.postpone_retry(group, now);
+            return self.flush(group, now);
         }
-        self.pull = None;
+        if let Some(download) = self.download.take() {
+            self.prefix = Some(Box::new(download.into_prefix()));
+        }
+        self.pause_upload();
         if self.is_forgotten && !self.is_kept && self.copies.is_settled(now, group.linger()) {
             return self.begin_again(group, now);
         }
@@ -437,11 +470,14 @@ impl<C> Session<C> {
         self.request & READ != 0
     }
 
-    /// What another member has of a command in parts is not known.
     fn turn_to(&mut self, target: usize) {
         self.set_target(target);
+        self.pause_upload();
+    }
+
+    fn pause_upload(&mut self) {
         if let Some(upload) = &mut self.upload {
-            upload.begin_again();
+            upload.pause();
         }
     }
 
@@ -450,9 +486,9 @@ impl<C> Session<C> {
         if !self.busy || (!self.is_read() && now + group.linger() > self.deadline(group)) {
             return false;
         }
-        self.pull = None;
+        (self.download, self.heard) = (None, true);
         self.turn_to(leader);
-        self.pause = group.retry();
+        self.pause = self.retry;
         self.send(group, now);
         true
     }
@@ -477,32 +513,34 @@ impl<C> Session<C> {
 
     fn send(&mut self, group: &Group, now: Instant) -> Step {
         self.tries += 1;
+        if self.heard {
+            self.waits_since = self.waits_since.and(Some(now));
+        }
         if self.discovery.is_none() {
             // A download was abandoned, or the client has learned of more members.
             self.restart_discovery(group, now);
         }
-        if self.near != Some(self.target) {
+        if !self.is_near() {
             self.cut(group.payload_bytes(self.short_for > 0));
         }
         if let Some(upload) = &mut self.upload {
-            upload.resume();
-            // Nothing is lost on the way to a near member, so a silent one is most likely busy. The command is not worth sending again
-            // over a link that may be the cause.
-            if !self.heard && self.copies.is_open() && (self.near == Some(self.asked) || upload.has_skipped) {
-                upload.skip_to_end();
-            }
+            upload.retry(group, self.target, self.copies.is_open(), now);
         }
         self.write_packets(group, now);
-        self.resend_at = (now + self.pause).min(self.deadline(group)).max(now);
-        self.pause = (self.pause * 2).min(group.retry() * 8);
+        self.postpone_retry(group, now);
+        self.pause = (self.pause * 2).min(group.retry() * 8).max(self.retry);
         Step::Send
     }
 
     /// The request under way is over.
     fn end(&mut self) {
-        self.busy = false;
+        (self.busy, self.prefix) = (false, None);
+        if self.upload.is_some() {
+            // An idle session keeps only enough memory for an initial window.
+            self.burst.clear_to(2 * WINDOW_PARTS * if self.is_near() { NEAR_BYTES_MAX } else { SHORT_BYTES });
+        }
         self.target = self.left.take().unwrap_or(self.target);
-        (self.upload, self.pull, self.discovery, self.probe_at) = (None, None, None, None);
+        (self.upload, self.download, self.discovery, self.probe_at) = (None, None, None, None);
     }
 
     /// Ends the session and starts another, when the fate of a request is open.

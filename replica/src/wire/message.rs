@@ -32,6 +32,7 @@ mod copy;
 mod part;
 mod roster;
 mod row;
+mod sack;
 #[cfg(test)]
 mod tests;
 mod vote;
@@ -42,6 +43,7 @@ pub use copy::{COPY_HEADER_BYTES, CopyPart, GetCopy};
 pub use part::{Have, PART_HEADER_BYTES, Part, WINDOW_PARTS, checksum, window, window_end};
 pub use roster::{ChangePlace, Roster};
 pub use row::{Row, RowReply};
+pub(crate) use sack::Sack;
 pub use vote::{CHANGE_VOTE_BYTES, ChangeVote, Standing, VoteAnswer};
 
 /// First byte of a client request.

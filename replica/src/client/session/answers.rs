@@ -2,10 +2,11 @@
 
 use std::time::Instant;
 
-use super::transfer::Pull;
+use super::download::Download;
+use super::flow::Path;
 use super::{Group, RequestError, Session, Step};
 use crate::core::large::RESULT_BYTES_MAX;
-use crate::wire::message::{ClientReply, Have, Packet, ReplyStatus};
+use crate::wire::message::{ClientReply, Have, Packet, ReplyStatus, Sack};
 
 impl<C> Session<C> {
     /// Something arrived, possibly for somebody else or for an older request.
@@ -13,48 +14,18 @@ impl<C> Session<C> {
         match packet {
             Packet::Reply(reply) => self.on_reply(group, reply, now),
             Packet::Have(have) if self.is_about(have.client, have.request) => {
-                let Some(upload) = &mut self.upload else { return Step::Wait(self.resend_at()) };
-                self.heard = true;
-                if !upload.advance(have.have as usize) {
-                    return Step::Wait(self.resend_at());
-                }
-                self.progress(group, now);
-                self.write_packets(group, now);
-                Step::Send
+                self.on_ack(group, None, &Sack { have: have.have, ..Sack::default() }, now)
             }
-            Packet::Part(part) if self.is_about(part.client, part.request) => {
-                let Some(pull) = &mut self.pull else { return Step::Wait(self.resend_at()) };
-                if !pull.add(part) {
-                    return Step::Wait(self.resend_at());
-                }
-                if pull.is_done() {
-                    if !pull.is_consistent() {
-                        // Parts of two results: the timer reads again.
-                        self.pull = None;
-                        return Step::Wait(self.resend_at());
-                    }
-                    self.pulled = std::mem::take(&mut pull.result);
-                    self.end();
-                    return Step::Done;
-                }
-                pull.write(group, self.id, self.request);
-                self.progress(group, now);
-                Step::Send
-            }
+            Packet::Part(part) if self.is_about(part.client, part.request) => match Sack::parse(part) {
+                Some((sender, sack)) => self.on_ack(group, Some(sender.index()), &sack, now),
+                None => self.on_fragment(group, part, now),
+            },
             _ => Step::Wait(self.resend_at()),
         }
     }
 
     fn is_about(&self, client: u64, request: u64) -> bool {
         self.busy && client == self.id && request == self.request
-    }
-
-    /// A transfer goes on: the timers begin anew.
-    fn progress(&mut self, group: &Group, now: Instant) {
-        (self.tries, self.redirects, self.probe_at) = (1, 0, None);
-        self.restart_discovery(group, now);
-        self.pause = group.retry();
-        self.resend_at = (now + self.pause).min(self.deadline(group)).max(now);
     }
 
     /// A reply arrived, possibly to somebody else or to an older request.
@@ -65,15 +36,14 @@ impl<C> Session<C> {
         if !self.is_about(reply.client, reply.request) {
             return Step::Wait(self.resend_at());
         }
-        if reply.status != ReplyStatus::Large {
-            // Whatever it says, it is not that the result is on its way.
-            self.pull = None;
+        // A redirect to the current target answers an earlier copy, and does not concern the transfer.
+        if reply.status != ReplyStatus::NotLeader || reply.leader.index() != self.target {
+            self.pause_upload();
+            self.download.take_if(|_| reply.status != ReplyStatus::Large);
         }
         match reply.status {
             ReplyStatus::Ok => {
-                if self.is_timed() {
-                    self.rtt.record(now.saturating_duration_since(self.started).as_nanos() as u64);
-                }
+                self.measure(now);
                 if self.tries > 1 && !self.is_read() && reply.leader.index() < group.members().len() {
                     // A slow leader may respond after the session has turned elsewhere.
                     self.target = reply.leader.index();
@@ -83,16 +53,17 @@ impl<C> Session<C> {
             }
             ReplyStatus::Large => {
                 let large = reply.large().filter(|(bytes, _)| (1..=RESULT_BYTES_MAX).contains(bytes));
-                if let (Some((total_bytes, checksum)), true, None) = (large, self.is_read(), &self.pull) {
+                if let (Some((total_bytes, checksum)), true, None) = (large, self.is_read(), &self.download) {
                     // It is where the answer came from, which may have taken so long that another one was asked since.
                     if reply.leader.index() < group.members().len() {
                         self.turn_to(reply.leader.index());
                     }
-                    let mut pull = Pull::new(total_bytes, checksum);
-                    pull.write(group, self.id, self.request);
-                    self.pull = Some(pull);
+                    let path = (!self.is_near()).then_some(Path::From(self.target));
+                    let prefix = self.prefix.take().map(|prefix| *prefix).unwrap_or_default();
+                    self.download =
+                        Some(Box::new(Download::new(group, total_bytes, checksum, path, prefix, now)));
                     self.progress(group, now);
-                    return Step::Send;
+                    return self.flush(group, now);
                 }
                 Step::Wait(self.resend_at())
             }
@@ -106,13 +77,14 @@ impl<C> Session<C> {
                     (self.led, self.redirects) = (reply.view, 0);
                 }
                 if leader < group.members().len()
+                    && self.download.is_none()
                     && (is_news || leader != self.asked || leader != self.target)
                 {
                     self.turn_to(leader);
                     self.redirects += 1;
                     // At once, but a group that sends us in circles is asked at the pace of the timer.
                     if self.redirects <= group.members().len() as u32 {
-                        self.pause = group.retry();
+                        self.pause = self.retry;
                         return self.send(group, now);
                     }
                 }
@@ -161,7 +133,7 @@ impl<C> Session<C> {
 
     fn turn_down(&mut self, attempt: u16, reason: &'static str) {
         self.heard = true;
-        self.copies.turned_down(attempt);
+        self.copies.turned_down(attempt & !Sack::FLAG);
         self.reason = reason;
     }
 }

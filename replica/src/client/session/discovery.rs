@@ -66,12 +66,12 @@ impl<C> Session<C> {
     /// Restarts the timer, at the start of a request and whenever its transfer advances.
     pub(super) fn restart_discovery(&mut self, group: &Group, now: Instant) {
         self.discovery = None;
-        if !self.discovers || self.pull.is_some() || group.members().len() <= SMALL_GROUP {
+        if !self.discovers || self.download.is_some() || group.members().len() <= SMALL_GROUP {
             return;
         }
         let is_chosen = self.near.is_some() || group.reads_at().is_some() || self.heard;
         let is_guess = self.writes + self.reads == 1 && !is_chosen && group.members().len() > group.voters();
-        let wait = if is_guess { group.retry() / FIRST_WAIT_DIVISOR } else { group.retry() };
+        let wait = if is_guess { group.retry() / FIRST_WAIT_DIVISOR } else { self.retry };
         self.discovery =
             Some(Discovery { due: now + wait, sent_at: now, remaining: ReplicaSet::EMPTY, query: None });
     }

@@ -13,6 +13,7 @@ use zerocopy::{FromBytes, IntoBytes};
 
 use super::addresses::Addresses;
 use super::discovery::Sweeps;
+use super::flow::Paths;
 use crate::config::ClusterConfig;
 use crate::config::key_file::{KeyFile, KeyFileError};
 use crate::core::large;
@@ -40,6 +41,7 @@ pub struct Group {
     /// What all clones ask with.
     key: Arc<RwLock<Option<Key>>>,
     sweeps: Arc<Mutex<Sweeps>>,
+    paths: Arc<Mutex<Paths>>,
     /// The mask of the members that are known to be removed for good.
     removed: Arc<AtomicU32>,
 }
@@ -78,6 +80,7 @@ impl Group {
             reads_at: None,
             key: Arc::default(),
             sweeps: Arc::default(),
+            paths: Arc::default(),
             removed: Arc::default(),
         }
     }
@@ -121,6 +124,10 @@ impl Group {
 
     pub(super) fn sweeps(&self) -> MutexGuard<'_, Sweeps> {
         self.sweeps.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn paths(&self) -> MutexGuard<'_, Paths> {
+        self.paths.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn reads_at(&self) -> Option<usize> {
@@ -189,7 +196,7 @@ impl Group {
         self.timeout
     }
 
-    /// When a request without an answer is sent again for the first time.
+    /// When a request without an answer is sent again for the first time, unless the measured round trip is longer.
     pub fn retry(&self) -> Duration {
         self.retry
     }
@@ -222,7 +229,7 @@ impl Group {
     }
 
     /// Appends a datagram to `out`.
-    fn append(&self, out: &mut Vec<u8>, body: impl FnOnce(&mut Vec<u8>)) {
+    pub(super) fn append(&self, out: &mut Vec<u8>, body: impl FnOnce(&mut Vec<u8>)) {
         let start = out.len();
         out.resize(start + HEADER_BYTES, 0);
         body(out);
@@ -242,22 +249,7 @@ impl Group {
         if short { self.payload_bytes_max.min(SHORT_BYTES) } else { self.payload_bytes_max }
     }
 
-    /// Writes the datagrams of a window of parts into `out`, back to back, each but the last with this payload.
-    pub(super) fn encode_window(
-        &self,
-        request: &ClientRequest<'_>,
-        from: usize,
-        payload_bytes: usize,
-        out: &mut Vec<u8>,
-    ) {
-        let ClientRequest { client, request, attempt, command } = *request;
-        out.clear();
-        for part in message::window(client, request, attempt, command, from, payload_bytes) {
-            self.append(out, |out| part.encode(out));
-        }
-    }
-
-    /// Writes the datagram that asks for more of a result into `out`.
+    /// Writes the datagram of a leader query into `out`.
     pub(super) fn encode_have(&self, have: &Have, out: &mut Vec<u8>) {
         self.encode(out, |out| have.encode(out));
     }

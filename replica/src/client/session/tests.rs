@@ -484,7 +484,9 @@ fn what_nobody_answers_travels_in_short_datagrams_for_a_while() {
         now = session.resend_at();
         assert!(!matches!(session.on_time(&group, now), Step::Failed(_)), "never tried");
     }
-    assert!(session.packets().count() > 1, "all of it");
+    let have = Have { client: session.id(), request: session.request(), have: 0 };
+    assert_eq!(session.on_packet(&group, &Packet::Have(have), now), Step::Send);
+    assert!(session.packets().count() > 1 && longest(&session) <= short, "all of it");
     let number = 1
         + (0..SHORT_FOR + 1)
             .take_while(|number| {
@@ -509,6 +511,7 @@ fn parts_of_which_only_the_last_arrives_become_short() {
         assert!(matches!(session.on_packet(&group, &Packet::Have(have), now), Step::Wait(_)));
         now = session.resend_at();
         assert_eq!(session.on_time(&group, now), Step::Send, "never tried");
+        assert_eq!(session.on_packet(&group, &Packet::Have(have), now), Step::Send, "the probe's ack");
     }
 }
 

@@ -1,145 +1,87 @@
-//! A command or a result on its way in parts, as the session sees it.
+//! How the transfer of a large command or result drives the session.
 
-use super::Group;
-use crate::core::large;
-use crate::wire::message::{ClientRequest, Have, Part, window_end};
-use electrode::abi::HEADER_BYTES;
+use std::time::Instant;
 
-/// A command that goes to the leader in parts.
-#[derive(Debug)]
-pub(super) struct Upload {
-    command: Vec<u8>,
-    /// What its datagrams hold.
-    payload_bytes: usize,
-    /// The leader has everything before.
-    base: usize,
-    /// Since the leader last said what it has, it may have lost it, or there is another leader.
-    resumed: bool,
-    /// It got the end of a window, and not its beginning.
-    pub(super) lacks_parts: bool,
-    /// No member has requested any of it since [`Self::skip_to_end`].
-    pub(super) has_skipped: bool,
-}
+use super::timer::{ROUND_TRIPS_MAX, bounded};
+use super::upload::Progress;
+use super::{Group, Session, Step};
+use crate::wire::message::{Part, Sack};
 
-impl Upload {
-    pub(super) fn new(command: &[u8], payload_bytes: usize) -> Self {
-        Self {
-            command: command.to_vec(),
-            payload_bytes,
-            base: 0,
-            resumed: false,
-            lacks_parts: false,
-            has_skipped: false,
+impl<C> Session<C> {
+    /// Handles an ack for the command. Only a selective one names its `sender`.
+    pub(super) fn on_ack(&mut self, group: &Group, sender: Option<usize>, sack: &Sack, now: Instant) -> Step {
+        let member = sender.unwrap_or(self.target);
+        let upload = self.upload.as_mut().filter(|upload| upload.expects(member, self.target));
+        let (Some(upload), None) = (upload, &self.download) else { return Step::Wait(self.resend_at()) };
+        (self.heard, self.target) = (true, member);
+        match upload.on_ack(group, member, sack, sender.is_some(), now) {
+            Progress::Cumulative => self.progress(group, now),
+            // The retries still count, because a path MTU black hole lets the short last fragment through.
+            Progress::Selective => self.postpone_retry(group, now),
+            Progress::None if upload.has_output() => self.postpone_retry(group, now),
+            Progress::None => {}
+        }
+        self.flush(group, now)
+    }
+
+    /// Handles a fragment of the result.
+    pub(super) fn on_fragment(&mut self, group: &Group, part: &Part<'_>, now: Instant) -> Step {
+        if self.download.as_mut().is_some_and(|download| download.add(group, part, now)) {
+            self.progress(group, now);
+        }
+        // After a checksum mismatch, the next retry reads again.
+        if let Some(download) = self.download.take_if(|download| download.is_complete())
+            && let Some(result) = download.into_result()
+        {
+            self.pulled = result;
+            self.end();
+            return Step::Done;
+        }
+        self.flush(group, now)
+    }
+
+    /// When to call [`Self::retransmit`].
+    pub(super) fn retransmit_at(&self) -> Option<Instant> {
+        match &self.download {
+            Some(download) => download.deadline(),
+            None => self.upload.as_ref()?.deadline(),
         }
     }
 
-    /// Length of all its datagrams but the last of a window.
-    pub(super) fn stride(&self) -> usize {
-        HEADER_BYTES + self.payload_bytes
-    }
-
-    /// Whether the end of the command is in the next window.
-    pub(super) fn is_last_window(&self) -> bool {
-        window_end(self.command.len(), self.base, self.payload_bytes) == self.command.len()
-    }
-
-    /// Writes the datagrams of the next window.
-    pub(super) fn write(&self, group: &Group, id: (u64, u64), attempt: u16, out: &mut Vec<u8>) {
-        let (client, request) = id;
-        let request = ClientRequest { client, request, attempt, command: &self.command };
-        group.encode_window(&request, self.base, self.payload_bytes, out);
-    }
-
-    /// The leader has so much: whether the window that begins there is to be sent. One that says the same
-    /// again, or less, is the echo of an older window, unless that was asked for.
-    pub(super) fn advance(&mut self, have: usize) -> bool {
-        (self.lacks_parts, self.has_skipped) = (have == self.base, false);
-        if have >= self.command.len() || have == self.base || (have < self.base && !self.resumed) {
-            return false;
+    pub(super) fn retransmit(&mut self, group: &Group, now: Instant) -> Step {
+        if let Some(download) = &mut self.download {
+            download.poll(group, now);
+        } else if let Some(upload) = &mut self.upload {
+            upload.poll(group, now);
         }
-        (self.base, self.resumed) = (have, false);
-        true
+        self.flush(group, now)
     }
 
-    /// The same window is sent again, and the answer counts whatever it is.
-    pub(super) fn resume(&mut self) {
-        self.resumed = true;
-    }
-
-    /// The same command in datagrams of another length.
-    pub(super) fn in_payloads_of(self, payload_bytes: usize) -> Self {
-        Self { payload_bytes, base: 0, ..self }
-    }
-
-    /// Only the last byte is next. It draws a redirect, or a request for the rest.
-    pub(super) fn skip_to_end(&mut self) {
-        (self.base, self.has_skipped) = (self.command.len() - 1, true);
-    }
-
-    /// The first window is next.
-    pub(super) fn begin_again(&mut self) {
-        self.base = 0;
-    }
-}
-
-/// A result that comes from the leader in parts.
-#[derive(Debug)]
-pub(super) struct Pull {
-    total_bytes: usize,
-    checksum: u64,
-    pub(super) result: Vec<u8>,
-    /// The question for what is missing.
-    pub(super) packet: Vec<u8>,
-    /// It asks for what begins here.
-    asked: usize,
-    asked_again: bool,
-}
-
-impl Pull {
-    pub(super) fn new(total_bytes: usize, checksum: u64) -> Self {
-        Self { total_bytes, checksum, result: Vec::new(), packet: Vec::new(), asked: 0, asked_again: false }
-    }
-
-    pub(super) fn total_bytes(&self) -> usize {
-        self.total_bytes
-    }
-
-    /// Writes the question for what is missing.
-    pub(super) fn write(&mut self, group: &Group, client: u64, request: u64) {
-        self.asked = self.result.len();
-        group.encode_have(&Have { client, request, have: self.asked as u32 }, &mut self.packet);
-    }
-
-    /// A part arrived: whether it is time to ask for more, or all is there.
-    pub(super) fn add(&mut self, part: &Part<'_>) -> bool {
-        if part.total_bytes as usize != self.total_bytes {
-            return false;
+    /// Sends what the transfer has queued.
+    pub(super) fn flush(&mut self, group: &Group, now: Instant) -> Step {
+        if let Some(download) = self.download.as_mut().filter(|download| download.has_output()) {
+            download.write(group, (self.id, self.request), now, &mut self.burst);
+        } else if self.upload.as_ref().is_some_and(|upload| upload.has_output()) {
+            self.write_packets(group, now);
+        } else {
+            return Step::Wait(self.resend_at());
         }
-        if part.offset as usize == self.result.len() {
-            if self.result.capacity() == 0 {
-                self.result.reserve_exact(self.total_bytes);
-            }
-            self.result.extend_from_slice(part.bytes);
-            self.asked_again = false;
+        Step::Send
+    }
+
+    /// The transfer has advanced, so the retries start afresh.
+    pub(super) fn progress(&mut self, group: &Group, now: Instant) {
+        // The retry must not preempt the flow's own recovery, even if a queue builds up during the transfer.
+        let first_response = self.measure(now).map(|since| now - since);
+        if let Some(round_trip) = first_response.max(self.retransmit_at().map(|at| at - now)) {
+            self.retry = self.retry.max(bounded(group, round_trip * ROUND_TRIPS_MAX));
         }
-        // At the end of a window that brought something. If something of it was lost, it is asked for here too.
-        self.is_done() || (part.asks && self.result.len() > self.asked)
+        (self.tries, self.redirects, self.probe_at, self.pause) = (1, 0, None, self.retry);
+        self.restart_discovery(group, now);
+        self.postpone_retry(group, now);
     }
 
-    pub(super) fn is_done(&self) -> bool {
-        self.result.len() == self.total_bytes
-    }
-
-    pub(super) fn is_consistent(&self) -> bool {
-        large::checksum(&self.result) == self.checksum
-    }
-
-    /// Nothing came. The question for what is missing now, but not more than twice.
-    pub(super) fn ask_again(&mut self, group: &Group, client: u64, request: u64) -> bool {
-        let again = !std::mem::replace(&mut self.asked_again, true);
-        if again {
-            self.write(group, client, request);
-        }
-        again
+    pub(super) fn postpone_retry(&mut self, group: &Group, now: Instant) {
+        self.resend_at = (now + self.pause).min(self.deadline(group)).max(now);
     }
 }

@@ -1,22 +1,67 @@
 //! Requests on their way to the leader in parts.
 
+use std::collections::BTreeMap;
+
 use super::COMMAND_BYTES_MAX;
 use super::kept::{Kept, Limits, Size};
-use crate::wire::message::Part;
-use crate::wire::message::READ;
+use crate::wire::message::{Part, READ, Sack};
 
 /// What may be on its way at a time: as many as a front-end has connections do not stand in each other's way.
 const LIMITS: Limits = Limits { entries: 256, bytes: 64 << 20, idle_ns: 10_000_000_000 };
+/// The runs behind gaps that one request may have.
+const RUNS_MAX: usize = 512;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Assembly {
     total_bytes: usize,
     bytes: Vec<u8>,
+    /// Disjoint runs behind gaps, by offset.
+    early: BTreeMap<usize, Vec<u8>>,
+    early_bytes: usize,
 }
 
 impl Size for Assembly {
     fn size(&self) -> usize {
-        self.bytes.len()
+        self.bytes.len() + self.early_bytes
+    }
+}
+
+impl Assembly {
+    /// Appends what continues the contiguous bytes.
+    fn extend(&mut self, offset: usize, bytes: &[u8]) {
+        let have = self.bytes.len();
+        if let Some(more) = have.checked_sub(offset).and_then(|known| bytes.get(known..)) {
+            // Not much more memory than was sent, and never more than is announced.
+            if self.bytes.capacity() < have + more.len() {
+                self.bytes.reserve_exact(have.clamp(more.len(), self.total_bytes - have));
+            }
+            self.bytes.extend_from_slice(more);
+        }
+    }
+
+    /// Keeps a fragment behind a gap. The command's last byte is never kept: a client concludes that its write was not applied if every
+    /// copy of that byte was rejected, so no other fragment may complete the command.
+    fn keep_early(&mut self, offset: usize, bytes: &[u8]) {
+        let limit = self.early.range(offset + 1..).next().map_or(self.total_bytes - 1, |(next, _)| *next);
+        let bytes = &bytes[..bytes.len().min(limit.saturating_sub(offset))];
+        if let Some((start, run)) = self.early.range_mut(..=offset).next_back()
+            && let Some(known) = (start + run.len()).checked_sub(offset)
+        {
+            let more = bytes.get(known..).unwrap_or_default();
+            run.extend_from_slice(more);
+            self.early_bytes += more.len();
+        } else if !bytes.is_empty() && self.early.len() < RUNS_MAX {
+            self.early.insert(offset, bytes.to_vec());
+            self.early_bytes += bytes.len();
+        }
+    }
+
+    fn merge_early(&mut self) {
+        while let Some(first) = self.early.first_entry().filter(|first| *first.key() <= self.bytes.len()) {
+            let (offset, run) = first.remove_entry();
+            self.early_bytes -= run.len();
+            self.extend(offset, &run);
+        }
     }
 }
 
@@ -41,29 +86,28 @@ impl Default for Assemblies {
 }
 
 impl Assemblies {
-    /// A part arrived. Taken is what continues the request, or begins one that is not older; anything else was lost
-    /// on the way, came twice or came late.
+    /// Adds a fragment, unless its session has a newer request. One behind a gap is kept only if its sender uses selective acks.
     pub fn add(&mut self, now: u64, part: &Part<'_>) -> Added {
         let total_bytes = part.total_bytes as usize;
         debug_assert!(total_bytes <= COMMAND_BYTES_MAX, "looked at by the leader");
         if self.0.request(part.client).is_some_and(|held| is_older(part.request, held)) {
             return Added::Have(0);
         }
+        let offset = part.offset as usize;
+        let keeps_early = part.attempt & Sack::FLAG != 0 && offset + 1 < total_bytes;
         let known = self.0.get(now, part.client, part.request);
         if known.is_none_or(|assembly| assembly.total_bytes != total_bytes) {
-            if part.offset > 0 {
+            if offset > 0 && !keeps_early {
                 return Added::Have(0);
             }
-            self.0.insert(now, part.client, part.request, Assembly { total_bytes, bytes: Vec::new() });
+            self.0.insert(now, part.client, part.request, Assembly { total_bytes, ..Assembly::default() });
         }
         let have = self.0.grow(part.client, part.bytes.len(), |assembly| {
-            let (have, offset) = (assembly.bytes.len(), part.offset as usize);
-            if let Some(more) = have.checked_sub(offset).and_then(|known| part.bytes.get(known..)) {
-                // Not much more memory than was sent, and never more than is announced.
-                if assembly.bytes.capacity() < have + more.len() {
-                    assembly.bytes.reserve_exact(have.clamp(more.len(), total_bytes - have));
-                }
-                assembly.bytes.extend_from_slice(more);
+            if offset <= assembly.bytes.len() {
+                assembly.extend(offset, part.bytes);
+                assembly.merge_early();
+            } else if keeps_early {
+                assembly.keep_early(offset, part.bytes);
             }
             assembly.bytes.len()
         });
@@ -75,12 +119,24 @@ impl Assemblies {
         Added::Whole(whole.bytes)
     }
 
+    /// The ack for a fragment that was just added. It lists the fragment's run and the nearest ones before it.
+    pub(crate) fn sack(&mut self, now: u64, part: &Part<'_>, have: u32) -> Sack {
+        let mut sack = Sack { have, ..Sack::default() };
+        if let Some(assembly) = self.0.get(now, part.client, part.request) {
+            let runs = assembly.early.range(..part.offset as usize + part.bytes.len()).rev();
+            for (range, (start, run)) in sack.ranges.iter_mut().zip(runs) {
+                *range = *start as u32..(start + run.len()) as u32;
+            }
+        }
+        sack
+    }
+
     /// Keeps a whole request that could not be taken now: its last part will come again.
     pub fn put_back(&mut self, now: u64, client: u64, request: u64, mut bytes: Vec<u8>) {
         let total_bytes = bytes.len();
         // Without its last byte it is not whole: what comes again completes it.
         bytes.truncate(total_bytes.saturating_sub(1));
-        self.0.insert(now, client, request, Assembly { total_bytes, bytes });
+        self.0.insert(now, client, request, Assembly { total_bytes, bytes, ..Assembly::default() });
     }
 
     /// Forgets what there is of a request.
@@ -231,12 +287,16 @@ mod tests {
         fn a_request_arrives_whole(
             bytes in proptest::collection::vec(any::<u8>(), 1..300),
             cuts in proptest::collection::vec((0u32..300, 1usize..40), 0..400),
+            attempt in prop_oneof![Just(1), Just(Sack::FLAG)],
         ) {
             let mut assemblies = Assemblies::default();
             let total = bytes.len() as u32;
             let send = |assemblies: &mut Assemblies, offset: u32, length: usize| {
                 let end = bytes.len().min(offset as usize + length);
-                assemblies.add(0, &part(1, 1, total, offset, &bytes[offset as usize..end]))
+                let part = Part { attempt, ..part(1, 1, total, offset, &bytes[offset as usize..end]) };
+                let added = assemblies.add(0, &part);
+                assert!(end == bytes.len() || matches!(added, Added::Have(_)), "only the end completes it");
+                added
             };
             let mut have = 0;
             for (offset, length) in cuts.into_iter().filter(|(offset, _)| *offset < total) {

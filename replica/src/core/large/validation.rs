@@ -14,6 +14,8 @@ const FRAGMENT_BYTES_MAX: u64 = 200;
 const ROUNDS: u8 = 4;
 /// How long an address stays validated. Use does not extend this, because forged requests count as use.
 const VALID_NS: u64 = 60_000_000_000;
+/// How much longer a running transfer may continue. Its client has many requests in flight, and cannot echo lengths.
+const GRACE_NS: u64 = 10_000_000_000;
 /// Validated addresses that are remembered. A forgotten one is validated again.
 const ADDRESSES_MAX: usize = 16_384;
 
@@ -23,6 +25,7 @@ pub(super) struct Challenge {
     /// Start and end of the last fragment.
     sent: Option<(usize, usize)>,
     echoed: u8,
+    waived_until: u64,
 }
 
 /// What the leader may send in response to a `Have`.
@@ -62,7 +65,11 @@ impl Validator {
         offset: usize,
     ) -> Allowance {
         // Port 0 stands for a client in this process.
-        if from.port() == 0 || self.valid_until.get(&from).is_some_and(|until| now < *until) {
+        if from.port() == 0 || now < challenge.waived_until {
+            return Allowance::Window;
+        }
+        if let Some(until) = self.valid_until.get(&from).filter(|until| now < **until) {
+            challenge.waived_until = until + GRACE_NS;
             return Allowance::Window;
         }
         challenge.echoed = match challenge.sent {

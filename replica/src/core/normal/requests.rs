@@ -308,6 +308,12 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
+    /// [`Self::on_tail`] with the time of arrival, which measures the round trip.
+    pub(crate) fn on_tail_at(&mut self, now: u64, from: ReplicaId, view: View, number: u64, last: OpNumber) {
+        self.ctx.advance(now);
+        self.on_tail(from, view, number, last);
+    }
+
     /// Whether quorum reads wait for the next commit.
     pub fn awaits_commit(&self) -> bool {
         self.reads.quorum.awaits_commit()

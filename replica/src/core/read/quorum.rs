@@ -6,6 +6,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use electrode::flow::Rtt;
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet};
 
 use super::Source;
@@ -33,8 +34,9 @@ struct Query {
     voters: Electorate,
     responded: ReplicaSet,
     longest: OpNumber,
-    /// The first targets were too slow.
-    went_to_all: bool,
+    targets: ReplicaSet,
+    /// When all voters were asked, because the first targets were too slow.
+    widened_at: Option<u64>,
     reads: Vec<(Caller, Bytes)>,
 }
 
@@ -49,18 +51,28 @@ pub struct QuorumReads {
     /// The voters that responded when all were asked, and until when they are asked first.
     fastest: (ReplicaSet, u64),
     paused_until: u64,
+    /// The round trip to the voter that completes a quorum.
+    rtt: Rtt,
+    /// The query that timed out last. Its responses still measure the round trip.
+    expired: Option<Query>,
     result: Vec<u8>,
 }
 
 impl QuorumReads {
+    fn retry_ns(&self, ctx: &Context) -> u64 {
+        // The margin covers jitter after a run of equal samples.
+        let measured = self.rtt.timeout_ns().max(self.rtt.smoothed_ns().map(|rtt| rtt + rtt / 4));
+        measured.unwrap_or(0).min(ctx.config.leader_timeout_ns).max(ctx.config.repair_retry_ns)
+    }
+
     fn timeout_at(&self, ctx: &Context) -> u64 {
-        let timeout = TIMEOUT * ctx.config.repair_retry_ns.max(2 * ctx.config.commit_notice_delay_ns);
+        let timeout = TIMEOUT * self.retry_ns(ctx).max(2 * ctx.config.commit_notice_delay_ns);
         self.confirmed.front().or(self.open.as_ref()).map_or(NEVER, |query| query.sent_at + timeout)
     }
 
     pub fn deadline(&self, ctx: &Context) -> u64 {
-        let open = self.open.as_ref().filter(|open| !open.went_to_all);
-        open.map_or(NEVER, |open| open.sent_at + ctx.config.repair_retry_ns).min(self.timeout_at(ctx))
+        let open = self.open.as_ref().filter(|open| open.widened_at.is_none());
+        open.map_or(NEVER, |open| open.sent_at + self.retry_ns(ctx)).min(self.timeout_at(ctx))
     }
 
     pub fn is_idle(&self) -> bool {
@@ -94,16 +106,22 @@ impl QuorumReads {
     }
 
     pub fn on_tail(&mut self, ctx: &Context, from: ReplicaId, number: u64, last: OpNumber) {
-        let Some(open) = self.open.as_mut().filter(|open| open.number == number && open.voters.has(from))
-        else {
+        let query = if self.open.is_some() { &mut self.open } else { &mut self.expired };
+        let Some(open) = query.as_mut().filter(|open| open.number == number && open.voters.has(from)) else {
             return;
         };
         (open.responded, open.longest) = (open.responded.with(from), open.longest.max(last));
         if open.responded.len() + usize::from(ctx.planted(Plant::P27)) >= open.voters.quorum() {
-            if open.went_to_all {
+            let asked_at = open.widened_at.filter(|_| !open.targets.contains(from)).unwrap_or(open.sent_at);
+            // A longer time is a stall of the voter or of this replica.
+            if ctx.now - asked_at <= ctx.config.leader_timeout_ns {
+                self.rtt.record(ctx.now - asked_at);
+            }
+            if open.widened_at.is_some() {
                 self.fastest = (open.responded, ctx.now + BACKOFF * ctx.config.leader_timeout_ns);
             }
             self.confirmed.extend(self.open.take());
+            self.expired = None;
         }
     }
 
@@ -134,17 +152,18 @@ impl QuorumReads {
             ctx.counters.tail_questions += 1;
             let (number, reads) = (ctx.counters.tail_questions, std::mem::take(&mut self.queued));
             let (responded, longest) = (ReplicaSet::EMPTY, OpNumber(0));
+            let targets =
+                if ctx.now < self.fastest.1 { self.fastest.0 } else { neighbours(ctx.config.me, state) };
             self.open = Some(Query {
                 number,
                 sent_at: ctx.now,
                 voters,
                 responded,
                 longest,
-                went_to_all: false,
+                targets,
+                widened_at: None,
                 reads,
             });
-            let targets =
-                if ctx.now < self.fastest.1 { self.fastest.0 } else { neighbours(ctx.config.me, state) };
             ctx.push(Action::AskTails { number, targets });
         }
     }
@@ -152,7 +171,8 @@ impl QuorumReads {
     /// Asks all voters if the first ones are silent. Gives up if that does not help or this replica lags.
     pub fn tick(&mut self, ctx: &mut Context, state: &State) {
         if ctx.now >= self.timeout_at(ctx) {
-            let Self { queued, open, confirmed, count, .. } = std::mem::take(self);
+            let Self { queued, open, confirmed, count, rtt, .. } = std::mem::take(self);
+            (self.rtt, self.expired) = (rtt, open.as_ref().map(|open| Query { reads: Vec::new(), ..*open }));
             self.paused_until = ctx.now + BACKOFF * ctx.config.leader_timeout_ns;
             ctx.counters.requests_not_leader += count;
             let reads = confirmed.into_iter().chain(open).flat_map(|query| query.reads).chain(queued);
@@ -160,7 +180,7 @@ impl QuorumReads {
         } else if ctx.now >= self.deadline(ctx)
             && let Some(open) = &mut self.open
         {
-            open.went_to_all = true;
+            open.widened_at = Some(ctx.now);
             ctx.push(Action::AskTails {
                 number: open.number,
                 targets: open.voters.voters().difference(open.responded),

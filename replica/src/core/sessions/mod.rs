@@ -17,7 +17,9 @@ use super::plant::Plant;
 use super::service::Service;
 use super::state::State;
 use crate::machine::StateMachine;
-use crate::wire::message::{ClientReply, Have, PART_HEADER_BYTES, Part, ReplyStatus, WINDOW_PARTS, window};
+use crate::wire::message::{
+    ClientReply, Have, PART_HEADER_BYTES, Part, ReplyStatus, Sack, window, window_end,
+};
 pub use caller::{Caller, fitting};
 
 /// The result of deduplicating a write.
@@ -100,17 +102,23 @@ impl Sessions {
         Some(Caller { address: self.in_flight.complete(client, request)?, client, request, attempt: 0 })
     }
 
-    /// Returns the command once it is complete. Only the last fragment of a window is acknowledged.
+    /// Returns the command once it is complete. Only fragments that ask for it are acknowledged.
     pub fn add_fragment(&mut self, ctx: &mut Context, from: SocketAddr, part: &Part<'_>) -> Option<Vec<u8>> {
-        match self.assemblies.add(ctx.now, part) {
-            Added::Whole(command) => return Some(command),
-            Added::Have(have) if part.asks => {
-                let have = Have { client: part.client, request: part.request, have };
-                ctx.send_datagram(from, size_of::<Have>(), |out| have.encode(out));
-            }
-            Added::Have(_) => {}
+        let (have, command) = match self.assemblies.add(ctx.now, part) {
+            Added::Whole(command) => (part.total_bytes, Some(command)),
+            Added::Have(have) => (have, None),
+        };
+        // The reply acknowledges a command that fits the initial window. A longer one must not occupy its window until the commit.
+        let is_long =
+            |command: &Vec<u8>| window_end(command.len(), 0, ctx.config.payload_bytes_max) < command.len();
+        if part.asks && part.attempt & Sack::FLAG != 0 && command.as_ref().is_none_or(is_long) {
+            let (sack, me) = (self.assemblies.sack(ctx.now, part, have), ctx.config.me);
+            ctx.send_datagram(from, PART_HEADER_BYTES + Sack::BYTES, |out| sack.encode(me, part, out));
+        } else if part.asks && command.is_none() {
+            let have = Have { client: part.client, request: part.request, have };
+            ctx.send_datagram(from, size_of::<Have>(), |out| have.encode(out));
         }
-        None
+        command
     }
 
     /// Keeps a reassembled command, so that a retry need not send it again.
@@ -139,7 +147,7 @@ impl Sessions {
         );
     }
 
-    /// Sends a result from byte `have` on. Returns false if it is gone or belongs to another address.
+    /// Sends the block of a result that `have` requests. Returns false if it is gone or belongs to another address.
     pub fn send_result(
         &mut self,
         ctx: &mut Context,
@@ -149,13 +157,15 @@ impl Sessions {
     ) -> bool {
         let Caller { address, client, request, .. } = caller;
         let Some(result) = self.results.get(ctx.now, address, client, request) else { return false };
+        let (have, fragments) = Have::block(have);
         let (count, payload_bytes) = match self.results.allowance(ctx.now, client, have, &mut self.validator)
         {
             Allowance::Nothing => return true,
             Allowance::Fragment(bytes) => (1, payload_bytes.min(PART_HEADER_BYTES + bytes)),
-            Allowance::Window => (WINDOW_PARTS, payload_bytes),
+            Allowance::Window => (fragments, payload_bytes),
         };
-        for mut part in window(client, request, 0, &result, have, payload_bytes).take(count) {
+        for mut part in window(client, request, Have::SHORT_BLOCKS, &result, have, payload_bytes).take(count)
+        {
             part.asks |= count == 1;
             ctx.send_datagram(address, PART_HEADER_BYTES + part.bytes.len(), |out| part.encode(out));
         }

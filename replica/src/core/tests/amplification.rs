@@ -88,3 +88,14 @@ fn validation_holds_for_one_address_and_expires() {
     assert_eq!(validation_rounds(&mut replica, 61_000 * MS, 7), Some(4));
     assert_eq!(validation_rounds(&mut replica, 61_000 * MS, 0), Some(0), "a client in this process");
 }
+
+#[test]
+fn a_running_transfer_outlasts_validation_only_briefly() {
+    let mut replica = leader_with_large_value();
+    validation_rounds(&mut replica, 0, 7);
+    validation_rounds(&mut replica, 59_000 * MS, 7);
+    for (seconds, datagrams) in [(61, WINDOW_PARTS), (69, WINDOW_PARTS), (70, 1)] {
+        replica.ctx.advance(seconds * 1000 * MS);
+        assert_eq!(pull(&mut replica, 7, 0).datagrams, datagrams);
+    }
+}

@@ -23,6 +23,7 @@ mod reach;
 mod reads;
 mod recent;
 mod recovery;
+mod remote;
 mod repeated;
 mod replayed;
 mod resend;

@@ -148,3 +148,18 @@ fn reads_end_with_the_view() {
     from(&mut replica, 0, 2, left(2));
     assert_eq!(replies(&tell(&mut replica, 1, &[(1, 0), (2, 0)])), []);
 }
+
+#[test]
+fn timers_follow_the_round_trip() {
+    let mut replica = reader(1, 3);
+    replica.ctx.config.leader_timeout_ns = 1000 * MS;
+    for number in 1..30 {
+        let start = number * 4000 * MS;
+        read(&mut replica, start, 8);
+        tell(&mut replica, number, &[(1, 0)]);
+        replica.on_tick(start + 200 * MS);
+        let actions = tell(&mut replica, number, &[(2, 0)]);
+        assert_eq!(statuses(&actions), [(8, if number == 1 { ELSEWHERE } else { OK })]);
+        assert_eq!(questions(&actions), []);
+    }
+}

@@ -71,7 +71,7 @@ impl Inbox {
             Event::Commit { view, commit } => replica.on_commit(view, commit),
             Event::Quorum { last, .. } => replica.on_quorum(now, last),
             Event::Gap { have, missing } => replica.on_gap(now, have, missing),
-            Event::Tail { view, sender, number, last } => replica.on_tail(sender, view, number, last),
+            Event::Tail { view, sender, number, last } => replica.on_tail_at(now, sender, view, number, last),
             Event::NewerView { view, .. } => replica.on_newer_view(now, view),
             // Nobody can be answered there; those of this process come another way.
             Event::Message { from, .. } if from.port() == 0 => {}

@@ -8,7 +8,7 @@ use bytes::BufMut;
 use zerocopy::byteorder::little_endian::{U16, U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
-/// Parts that are sent before the other side has to say what it has.
+/// Fragments in the initial window of a transfer, and in the response to a [`Have`].
 pub const WINDOW_PARTS: usize = 16;
 /// Fixed part of a [`Part`].
 pub const PART_HEADER_BYTES: usize = size_of::<PartHeader>();
@@ -45,7 +45,8 @@ pub struct Part<'a> {
     pub client: u64,
     /// Number within the session.
     pub request: u64,
-    /// As in [`super::ClientRequest`]; 0 for a result, and where the end of the command is not in the window.
+    /// As in [`super::ClientRequest`]; 0 for all but a command's last fragment. Bit 15 is for selective acks.
+    /// In a result, 1 means that the leader accepts requests for short blocks.
     pub attempt: u16,
     /// Length of the whole.
     pub total_bytes: u32,
@@ -134,6 +135,20 @@ pub struct Have {
 impl Have {
     /// The request number of a leader query. No request has it.
     pub(crate) const LEADER_QUERY: u64 = 0;
+
+    /// In [`Part::attempt`] of a result: the leader accepts requests for fewer than [`WINDOW_PARTS`] fragments.
+    pub(crate) const SHORT_BLOCKS: u16 = 1;
+
+    /// Requests `fragments` of a result. The top byte holds their number, or 0 for [`WINDOW_PARTS`].
+    pub(crate) fn for_block(client: u64, request: u64, offset: usize, fragments: usize) -> Self {
+        Self { client, request, have: ((fragments % WINDOW_PARTS) << 24 | offset) as u32 }
+    }
+
+    /// The offset and the number of fragments that `have` requests.
+    pub(crate) fn block(have: usize) -> (usize, usize) {
+        let fragments = Some(have >> 24).filter(|count| (1..WINDOW_PARTS).contains(count));
+        (have & 0xff_ffff, fragments.unwrap_or(WINDOW_PARTS))
+    }
 
     /// Asks a member who leads, for a client that knows the addresses of `members` members. Earlier releases take this for a
     /// request for an unknown result, and their refusal also names the leader.

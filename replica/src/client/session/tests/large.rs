@@ -1,6 +1,8 @@
 //! Commands and results in parts.
 
 use super::*;
+use crate::wire::message::Sack;
+use proptest::prelude::*;
 
 /// A session with a command in parts under way, and that command.
 fn uploading(group: &Group, windows: usize) -> (Session, Vec<u8>, Instant) {
@@ -34,7 +36,7 @@ fn have(session: &Session, have: usize) -> Packet<'static> {
 }
 
 #[test]
-fn a_window_follows_the_answer_to_the_one_before() {
+fn a_leader_without_selective_acks_gets_one_window_per_ack() {
     let group = group();
     let (mut session, command, now) = uploading(&group, 3);
     assert_eq!(window(&group, &session, &command), (0, false));
@@ -47,9 +49,9 @@ fn a_window_follows_the_answer_to_the_one_before() {
     }
     let stranger = Packet::Have(Have { client: session.id() ^ 1, request: 1, have: 6000 });
     assert_eq!(session.on_packet(&group, &stranger, now), waits);
-    // Silence: the same again, and now the leader may say that it lost what it had.
+    // Silence: a probe, and now the leader may say that it lost what it had.
     assert_eq!(session.on_time(&group, now + RETRY), Step::Send);
-    assert_eq!(window(&group, &session, &command), (5000, false));
+    assert_eq!((window(&group, &session, &command), session.packets().count()), ((0, false), 1));
     assert_eq!(session.on_packet(&group, &have(&session, 100), now + RETRY), Step::Send);
     assert_eq!(window(&group, &session, &command), (100, false));
     // Another leader has nothing of it.
@@ -91,11 +93,8 @@ fn nothing_is_in_doubt_before_the_last_part_was_sent() {
         for n in [1, 3] {
             assert_eq!(session.on_time(group, now + n * RETRY), Step::Send);
         }
-        assert_eq!((session.target(), session.sends()), (1, 2));
-        assert_eq!(window(group, session, command), (0, false));
-        turned_down(group, session, now);
-        assert_eq!(session.on_time(group, now + 5 * RETRY), Step::Send);
-        assert_eq!((session.sends(), window(group, session, command)), (2, (0, false)));
+        assert_eq!((session.target(), session.sends()), (1, 3));
+        assert_eq!(window(group, session, command), (command.len() - 1, true));
         turned_down(group, session, now);
     })));
 }
@@ -157,9 +156,13 @@ fn a_long_result_is_pulled_and_never_torn() {
     );
     let waits = Step::Wait(session.resend_at());
     assert_eq!(announce(&mut session, &result), waits, "known");
-    assert_eq!(send(&mut session, &result, 0, 1000, false).0, waits);
-    assert_eq!(send(&mut session, &result, 2000, 3000, true).0, Step::Send, "one was lost");
-    assert_eq!(asks(&session), 1000);
+    assert!(matches!(send(&mut session, &result, 0, 1000, false).0, Step::Wait(_)));
+    assert_eq!(send(&mut session, &result, 2000, 3000, true).0, Step::Wait(now + RETRY / 16));
+    assert_eq!(
+        (session.on_time(&group, now + RETRY / 16), asks(&session)),
+        (Step::Send, 1000),
+        "one was lost"
+    );
     // The question was lost, and asked again once; then the session reads again.
     let later = now + RETRY;
     assert_eq!((session.on_time(&group, later), asks(&session)), (Step::Send, 1000));
@@ -167,7 +170,7 @@ fn a_long_result_is_pulled_and_never_torn() {
     assert_eq!(as_first(&session), request);
     // Parts of two results of one length.
     let other = vec![7; 5000];
-    assert_eq!(announce(&mut session, &result), Step::Send);
+    assert_eq!((announce(&mut session, &result), asks(&session)), (Step::Send, 1000), "it resumes");
     assert_eq!(send(&mut session, &result, 0, 2500, false).0, Step::Wait(session.resend_at()));
     assert_eq!(send(&mut session, &other, 2500, 5000, true).0, Step::Wait(session.resend_at()));
     assert_eq!(as_first(&session), request);
@@ -221,4 +224,58 @@ fn a_command_goes_whole_to_who_is_near_and_in_parts_to_anybody_else() {
     let elsewhere = answer(&session, 1, ReplyStatus::NotLeader, 1);
     assert_eq!(session.on_reply(&group, &elsewhere, now), Step::Send);
     assert_eq!((session.target(), joined(&session)), (1, command.to_vec()));
+}
+
+const TOTAL: u32 = 40_000;
+
+fn offset() -> impl Strategy<Value = u32> {
+    prop_oneof![0..3u32, 0..TOTAL, TOTAL - 2..TOTAL + 2, Just(u32::MAX)]
+}
+
+/// Feeds a session that reads with a large query. Each event has a kind, a member and three offsets.
+fn feed(events: Vec<(u8, u8, [u32; 3])>) {
+    let (group, mut session, mut now) = (group(), Session::<()>::new(0), Instant::now());
+    let data = vec![7; TOTAL as usize];
+    for (kind, member, [offset, start, end]) in events {
+        if !session.is_busy() {
+            session.begin_as(&group, Verb::Read, &data, now);
+        }
+        let (client, request, bytes) = (session.id(), session.request(), &data[..start as usize % 2000]);
+        let part = Part {
+            client,
+            request,
+            attempt: member.into(),
+            total_bytes: TOTAL,
+            offset,
+            asks: end < 2,
+            bytes,
+        };
+        let mut sack = Vec::new();
+        Sack { have: offset, ranges: [start..end, end..start, 0..0, 0..0] }.encode(
+            ReplicaId(member),
+            &part,
+            &mut sack,
+        );
+        match kind {
+            0 => announce(&group, &mut session, &data, now),
+            1 => session.on_reply(&group, &answer(&session, request, ReplyStatus::NotLeader, member), now),
+            2 => session.on_packet(&group, &have(&session, offset as usize), now),
+            3..6 => session.on_packet(&group, &Packet::Part(part), now),
+            6..12 => session.on_packet(&group, &Packet::parse(&sack).unwrap(), now),
+            _ => {
+                now = now.max(session.resend_at());
+                session.on_time(&group, now)
+            }
+        };
+        assert!(session.target() < 3 && session.packets().all(|packet| group.parse(packet).is_some()));
+    }
+}
+
+proptest! {
+    #[test]
+    fn arbitrary_acks_and_fragments_never_panic(
+        events in proptest::collection::vec((0..14u8, 0..4u8, [offset(), offset(), offset()]), 0..60),
+    ) {
+        feed(events);
+    }
 }

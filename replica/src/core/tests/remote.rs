@@ -1,0 +1,298 @@
+//! Client sessions and a leader, joined by a link in virtual time.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use super::*;
+use crate::Verb;
+use crate::client::session::{Group, Session, Step};
+use crate::config::ClusterConfig;
+use crate::wire::message::Part;
+use electrode::abi::HEADER_BYTES;
+
+const MB: usize = 1_000_000;
+
+#[derive(Copy, Clone, Debug)]
+struct Link {
+    rtt: u64,
+    ns_per_byte: u64,
+    queue_bytes: u64,
+    datagram_bytes_max: usize,
+    /// The share of datagrams that is lost. As many are duplicated, and as many are delayed.
+    fault_percent: u64,
+}
+
+const FAST: Link =
+    Link { rtt: 30 * MS, ns_per_byte: 8, queue_bytes: 4 << 20, datagram_bytes_max: 1500, fault_percent: 0 };
+/// 20 Mbit/s.
+const SLOW: Link = Link { ns_per_byte: 400, ..FAST };
+
+enum Event {
+    Request(usize, Vec<u8>),
+    Response(Vec<u8>),
+    Commit(OpNumber),
+}
+
+#[derive(Debug, Default)]
+struct Cost {
+    ns: u64,
+    bytes: usize,
+    datagrams: usize,
+}
+
+struct World {
+    link: Link,
+    commit_ns: u64,
+    /// The leader has neither selective acks nor short blocks, like 0.1.1.
+    is_old: bool,
+    replicas: [Replica; 3],
+    group: Group,
+    sessions: Vec<Session>,
+    origin: Instant,
+    now: u64,
+    events: BTreeMap<(u64, u64), Event>,
+    scheduled: u64,
+    busy_until: [u64; 2],
+    random: u64,
+    cost: Cost,
+}
+
+impl World {
+    fn new(link: Link, sessions: u64) -> Self {
+        let cluster = ClusterConfig::new(1, (1..=3).map(address).collect());
+        let payload_bytes_max = cluster.payload_bytes_max as usize;
+        let window_ops = cluster.window_ops();
+        // A single voter, so that replication needs no acks.
+        let mut leader = leading_with(ReplicaConfig { payload_bytes_max, window_ops, ..config(0, 1) });
+        leader.seed_address_validation(1);
+        Self {
+            link,
+            commit_ns: 0,
+            is_old: false,
+            replicas: [leader, follower(1, 3), follower(2, 3)],
+            group: Group::new(&cluster),
+            sessions: (1..=sessions).map(|client| Session::with_id(client, 0)).collect(),
+            origin: Instant::now(),
+            now: 0,
+            events: BTreeMap::new(),
+            scheduled: 0,
+            busy_until: [0; 2],
+            random: 1,
+            cost: Cost::default(),
+        }
+    }
+
+    fn instant(&self) -> Instant {
+        self.origin + Duration::from_nanos(self.now)
+    }
+
+    fn schedule(&mut self, at: u64, event: Event) {
+        self.scheduled += 1;
+        self.events.insert((at, self.scheduled), event);
+    }
+
+    fn is_faulty(&mut self) -> bool {
+        self.random = self.random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        (self.random >> 33) % 100 < self.link.fault_percent
+    }
+
+    /// Sends a payload to a member, or else to the client.
+    fn transmit(&mut self, member: Option<usize>, payload: &[u8]) {
+        let (link, bytes) = (self.link, HEADER_BYTES + payload.len());
+        self.cost.bytes += bytes;
+        self.cost.datagrams += 1;
+        let busy_until = &mut self.busy_until[usize::from(member.is_some())];
+        let end = self.now.max(*busy_until) + bytes as u64 * link.ns_per_byte;
+        if end - self.now > link.queue_bytes * link.ns_per_byte || bytes > link.datagram_bytes_max {
+            return;
+        }
+        *busy_until = end;
+        for _ in 0..u8::from(!self.is_faulty()) + u8::from(self.is_faulty()) {
+            let at = end + link.rtt / if self.is_faulty() { 1 } else { 2 };
+            match member {
+                Some(member) => self.schedule(at, Event::Request(member, payload.to_vec())),
+                None => self.schedule(at, Event::Response(payload.to_vec())),
+            }
+        }
+    }
+
+    fn step(&mut self, index: usize, step: &Step) {
+        assert!(!matches!(step, Step::Failed(_)), "{step:?} on {:?} after {:?}", self.link, self.cost);
+        if *step == Step::Send {
+            for packet in self.sessions[index].packets().map(<[u8]>::to_vec).collect::<Vec<_>>() {
+                self.transmit(Some(self.sessions[index].target()), &packet[HEADER_BYTES..]);
+            }
+        }
+    }
+
+    fn serve(&mut self, member: usize, payload: &[u8]) {
+        let (replica, from) = (&mut self.replicas[member], address(99));
+        match Packet::parse(payload).unwrap() {
+            Packet::Request(request) => replica.on_request(self.now, from, request),
+            Packet::Part(part) if self.is_old => {
+                replica.on_part(self.now, from, Part { attempt: part.attempt & 0xff, ..part });
+            }
+            Packet::Part(part) => replica.on_part(self.now, from, part),
+            Packet::Have(have) if self.is_old && have.have as usize > 2 * MB => panic!("{have:?}"),
+            Packet::Have(have) => replica.on_have(self.now, from, have),
+            other => panic!("{other:?}"),
+        }
+        self.respond(member);
+    }
+
+    fn respond(&mut self, member: usize) {
+        let actions = drain(&mut self.replicas[member]);
+        if let Some((_, last)) = prepares(&actions).last() {
+            self.schedule(self.now, Event::Commit(op(*last)));
+        }
+        for action in actions {
+            let Action::Reply { bytes, .. } = action else { continue };
+            match Packet::parse(&bytes) {
+                Ok(Packet::Reply(reply)) if reply.status == ReplyStatus::Ok && self.commit_ns > 0 => {
+                    self.schedule(self.now + self.commit_ns, Event::Response(bytes.to_vec()));
+                }
+                Ok(Packet::Part(part)) if self.is_old => {
+                    let mut bytes = Vec::new();
+                    Part { attempt: 0, ..part }.encode(&mut bytes);
+                    self.transmit(None, &bytes);
+                }
+                _ => self.transmit(None, &bytes),
+            }
+        }
+    }
+
+    /// Every session makes the request, and gets a result that ends with `expected`.
+    fn run(&mut self, verb: Verb, command: &[u8], expected: &[u8]) -> Cost {
+        let (start, now) = (self.now, self.instant());
+        for index in 0..self.sessions.len() {
+            self.sessions[index].begin_as(&self.group, verb, command, now);
+            self.step(index, &Step::Send);
+        }
+        loop {
+            let busy = self.sessions.iter().enumerate().filter(|(_, session)| session.is_busy());
+            let Some((due, index)) = busy.map(|(index, session)| (session.resend_at(), index)).min() else {
+                return Cost { ns: self.now - start, ..std::mem::take(&mut self.cost) };
+            };
+            let due = self.now.max((due - self.origin).as_nanos() as u64);
+            let next = self.events.first_entry().filter(|entry| entry.key().0 <= due);
+            let next = next.map(|entry| entry.remove_entry());
+            self.now = next.as_ref().map_or(due, |((at, _), _)| *at);
+            let now = self.instant();
+            match next.map(|(_, event)| event) {
+                None => {
+                    let step = self.sessions[index].on_time(&self.group, now);
+                    assert!(!matches!(step, Step::Wait(until) if until <= now), "the timer spins");
+                    self.step(index, &step);
+                }
+                Some(Event::Request(member, payload)) => self.serve(member, &payload),
+                Some(Event::Commit(last)) => {
+                    self.replicas[0].on_quorum(self.now, last);
+                    self.respond(0);
+                }
+                Some(Event::Response(payload)) => {
+                    let packet = Packet::parse(&payload).unwrap();
+                    for index in 0..self.sessions.len() {
+                        let step = self.sessions[index].on_packet(&self.group, &packet, now);
+                        assert!(
+                            step != Step::Done || self.sessions[index].result(&packet).ends_with(expected)
+                        );
+                        self.step(index, &step);
+                    }
+                }
+            }
+        }
+    }
+
+    fn write_and_read(&mut self, bytes: usize) -> [Cost; 2] {
+        let value = &"abcdefghijklmnopqrstuvw".repeat(bytes / 23 + 1)[..bytes];
+        let costs = [self.run(Verb::Write, &set(value), &[]), self.run(Verb::Read, &get(), value.as_bytes())];
+        println!("{} x {bytes} on {:?}: {costs:?}", self.sessions.len(), self.link);
+        costs
+    }
+}
+
+#[test]
+fn a_warm_megabyte_takes_a_few_round_trips_in_any_session() {
+    for rtt in [30 * MS, 200 * MS] {
+        let mut world = World::new(Link { rtt, ..FAST }, 1);
+        world.write_and_read(MB);
+        world.sessions = vec![Session::with_id(2, 0)];
+        for cost in world.write_and_read(MB) {
+            assert!(cost.ns < 4 * rtt && cost.bytes < MB * 12 / 10, "{cost:?}");
+        }
+    }
+}
+
+#[test]
+fn one_or_eight_sessions_fill_a_slow_link_without_flooding_it() {
+    for (sessions, queue_bytes) in [(1, 64_000), (1, 1_000_000), (8, 64_000), (8, 1_000_000)] {
+        let (mut world, needed) = (World::new(Link { queue_bytes, ..SLOW }, sessions), sessions * MB as u64);
+        for cost in (0..2).flat_map(|_| world.write_and_read(MB)) {
+            assert!((cost.bytes as u64) < needed * 14 / 10, "{cost:?}");
+            assert!(cost.ns < needed * SLOW.ns_per_byte * 5 / 2, "{cost:?}");
+        }
+    }
+}
+
+#[test]
+fn transfers_survive_loss_duplication_and_reordering() {
+    for (seed, bytes) in (0..8).zip([2000, 20_000, 50_000, 200_000].into_iter().cycle()) {
+        for (fault_percent, is_old) in [(1, false), (10, false), (3, true)] {
+            let mut world = World::new(Link { fault_percent, ..FAST }, 2);
+            (world.random, world.is_old) = (seed, is_old);
+            world.group = world.group.with_timeout(Duration::from_secs(20));
+            world.write_and_read(bytes);
+        }
+    }
+    World::new(Link { fault_percent: 1, ..FAST }, 1).write_and_read(MB);
+}
+
+#[test]
+fn a_slow_commit_does_not_repeat_the_command() {
+    for is_old in [false, true] {
+        let mut world = World { commit_ns: 1500 * MS, is_old, ..World::new(FAST, 1) };
+        let [write, _] = world.write_and_read(100_000);
+        assert!(write.bytes < 120_000, "{write:?}");
+    }
+}
+
+#[test]
+fn a_command_passes_a_path_mtu_black_hole() {
+    for (bytes, is_old) in [1300, 3000, 100_000].into_iter().flat_map(|bytes| [(bytes, false), (bytes, true)])
+    {
+        let mut world = World { is_old, ..World::new(Link { datagram_bytes_max: 1280, ..FAST }, 1) };
+        world.run(Verb::Write, &set(&"v".repeat(bytes)), &[]);
+    }
+}
+
+#[test]
+fn a_long_link_causes_no_duplicates_once_it_is_measured() {
+    for (rtt, bytes, datagrams) in [(200 * MS, 64, 2), (700 * MS, 64, 2), (200 * MS, 2000, 3)] {
+        let mut world = World::new(Link { rtt, ..FAST }, 1);
+        for round in 0..30 {
+            let [write, read] = world.write_and_read(bytes);
+            assert!(round < 5 || write.datagrams == datagrams, "{write:?}");
+            assert!(round < 5 || read.datagrams == if bytes == 64 { 2 } else { 5 }, "{read:?}");
+        }
+    }
+}
+
+#[test]
+fn a_slow_response_does_not_delay_the_next_failover() {
+    let mut world = World { commit_ns: 900 * MS, ..World::new(Link { rtt: MS, ..FAST }, 1) };
+    world.run(Verb::Write, &set("v"), &[]);
+    let now = world.instant();
+    world.sessions[0].begin_as(&world.group, Verb::Write, &set("v"), now);
+    assert!(world.sessions[0].resend_at() <= now + world.group.retry());
+}
+
+#[test]
+fn many_sessions_that_inherit_a_warm_window_do_not_flood_the_link() {
+    for (sessions, bytes) in [(8, 200_001), (32, 32_768)] {
+        let mut world = World::new(Link { queue_bytes: 250_000, ..SLOW }, 1);
+        world.write_and_read(MB);
+        world.sessions = (0..sessions).map(|client| Session::with_id(client as u64 + 2, 0)).collect();
+        let sent: usize = (0..4).map(|_| world.write_and_read(bytes)[0].bytes).sum();
+        assert!(sent < 4 * sessions * bytes * 14 / 10, "{sent}");
+    }
+}

@@ -1,0 +1,42 @@
+//! Selective acks for the fragments of a command. They travel as a [`Part`] from the leader, and only on request.
+
+use std::ops::Range;
+
+use bytes::BufMut;
+use electrode::types::ReplicaId;
+
+use super::Part;
+
+/// What a leader holds of a command.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Sack {
+    /// All bytes before this offset.
+    pub have: u32,
+    /// Some later ranges. Unused ones are empty.
+    pub ranges: [Range<u32>; 4],
+}
+
+impl Sack {
+    /// In [`Part::attempt`]: from a client, it requests selective acks; from the leader, it marks one. Older releases only echo it.
+    pub const FLAG: u16 = 1 << 15;
+    pub const BYTES: usize = 37;
+
+    /// Returns the sender and the ack, if the fragment is one.
+    pub fn parse(part: &Part<'_>) -> Option<(ReplicaId, Self)> {
+        let bytes: &[u8; Self::BYTES] = part.bytes.try_into().ok().filter(|_| part.attempt == Self::FLAG)?;
+        let word = |index: usize| u32::from_le_bytes(std::array::from_fn(|byte| bytes[1 + 4 * index + byte]));
+        let ranges = std::array::from_fn(|index| word(1 + 2 * index)..word(2 + 2 * index));
+        Some((ReplicaId(bytes[0]), Self { have: word(0), ranges }))
+    }
+
+    /// Appends the response to `part`.
+    pub fn encode(&self, sender: ReplicaId, part: &Part<'_>, out: &mut impl BufMut) {
+        let mut bytes = [0; Self::BYTES];
+        let mut rest = &mut bytes[..];
+        rest.put_u8(sender.0);
+        rest.put_u32_le(self.have);
+        self.ranges.iter().flat_map(|range| [range.start, range.end]).for_each(|word| rest.put_u32_le(word));
+        let total_bytes = Self::BYTES as u32;
+        Part { attempt: Self::FLAG, total_bytes, offset: 0, asks: false, bytes: &bytes, ..*part }.encode(out);
+    }
+}
