@@ -468,7 +468,7 @@ impl<'a> Run<'a> {
 
     fn send(&mut self, link: &mut Link) -> io::Result<()> {
         if !self.fragments.is_empty() {
-            link.send(self.group, self.leader, self.fragments.iter().map(Vec::as_slice))?;
+            link.socket.send(self.fragments.iter().map(Vec::as_slice))?;
             self.fragments.clear();
         }
         if self.outbox.is_empty() {

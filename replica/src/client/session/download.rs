@@ -112,8 +112,12 @@ impl Download {
         };
         if is_news {
             self.result.reserve_exact(self.total_bytes - self.result.len());
-            self.result.resize(self.result.len().max(range.end), 0);
-            self.result[range].copy_from_slice(part.bytes);
+            if range.start == self.result.len() {
+                self.result.extend_from_slice(part.bytes);
+            } else {
+                self.result.resize(self.result.len().max(range.end), 0);
+                self.result[range].copy_from_slice(part.bytes);
+            }
             self.has_retried = false;
             self.poll(group, now);
         }

@@ -52,7 +52,8 @@ pub(super) struct Flow {
     base: u64,
     range: Range<usize>,
     shared: Option<(Path, Arc<()>)>,
-    active_at: Instant,
+    /// When a block was last sent or delivered.
+    pub active_at: Instant,
     /// The shortest timeout, because a lossy start gives the requester no RTT sample. `None` until the first response.
     timeout_min: Option<Duration>,
 }

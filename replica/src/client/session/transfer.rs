@@ -14,8 +14,15 @@ impl<C> Session<C> {
         let upload = self.upload.as_mut().filter(|upload| upload.expects(member, self.target));
         let (Some(upload), None) = (upload, &self.download) else { return Step::Wait(self.resend_at()) };
         (self.heard, self.target) = (true, member);
+        // Without selective acks, only a retry repairs a lost window, so its interval follows each round trip.
+        let sent_at = upload.active_at().filter(|_| sender.is_none() && self.tries == 1);
         match upload.on_ack(group, member, sack, sender.is_some(), now) {
-            Progress::Cumulative => self.progress(group, now),
+            Progress::Cumulative => {
+                if let Some(at) = sent_at {
+                    self.retry = bounded(group, (now - at) * ROUND_TRIPS_MAX);
+                }
+                self.progress(group, now);
+            }
             // The retries still count, because a path MTU black hole lets the short last fragment through.
             Progress::Selective => self.postpone_retry(group, now),
             Progress::None if upload.has_output() => self.postpone_retry(group, now),

@@ -74,6 +74,11 @@ impl Upload {
         self.acked == self.command.len()
     }
 
+    /// When the flow last sent a block or made progress.
+    pub fn active_at(&self) -> Option<Instant> {
+        self.flow.as_ref().map(|flow| flow.active_at)
+    }
+
     pub fn pause(&mut self) {
         self.is_paused = true;
     }

@@ -205,9 +205,7 @@ impl World {
 
     fn write_and_read(&mut self, bytes: usize) -> [Cost; 2] {
         let value = &"abcdefghijklmnopqrstuvw".repeat(bytes / 23 + 1)[..bytes];
-        let costs = [self.run(Verb::Write, &set(value), &[]), self.run(Verb::Read, &get(), value.as_bytes())];
-        println!("{} x {bytes} on {:?}: {costs:?}", self.sessions.len(), self.link);
-        costs
+        [self.run(Verb::Write, &set(value), &[]), self.run(Verb::Read, &get(), value.as_bytes())]
     }
 }
 

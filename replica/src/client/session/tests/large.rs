@@ -63,6 +63,17 @@ fn a_leader_without_selective_acks_gets_one_window_per_ack() {
     assert_eq!(session.on_reply(&group, &answer(&session, 1, ReplyStatus::Ok, 2), now), Step::Done);
 }
 
+#[test]
+fn one_slow_ack_does_not_delay_all_later_retries() {
+    let group = group();
+    let (mut session, _, start) = uploading(&group, 3);
+    let now = start + RETRY / 2;
+    for (bytes, interval) in [(5000, RETRY * 3 / 2), (10_000, RETRY)] {
+        assert_eq!(session.on_packet(&group, &have(&session, bytes), now), Step::Send);
+        assert_eq!(session.resend_at(), now + interval);
+    }
+}
+
 /// Gives up at the end; what was answered before is told by `answers`.
 fn fate(answers: impl Fn(&Group, &mut Session, &[u8], Instant)) -> RequestError {
     let group = group();
