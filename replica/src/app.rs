@@ -231,6 +231,10 @@ impl<A: App> StateMachine for Typed<A> {
         Ok(())
     }
 
+    fn restores_concurrently(&self) -> bool {
+        true
+    }
+
     fn check(&self, request: &[u8], asked: Verb) -> Option<Verb> {
         let readable = is_shallow(request)
             && match asked {

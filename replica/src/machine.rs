@@ -84,15 +84,21 @@ pub trait StateMachine: Send + 'static {
 
     /// Loads a snapshot written by an [`Image`]. Called on a new machine, after [`Self::advance`].
     ///
-    /// In a state transfer, this runs on another thread while the snapshot arrives and the old machine is still in use. The two must
-    /// share no state. The checksum is verified last, so do not allocate by a length in the image without a limit. If the snapshot is
-    /// corrupt or its transfer is abandoned, reads may fail and the new machine is dropped.
-    ///
     /// # Errors
     ///
     /// Return [`RestoreError::Version`] for an unsupported version, or [`RestoreError::Unreadable`] if
     /// decoding fails.
     fn restore(&mut self, version: u32, image: &mut dyn Read) -> Result<(), RestoreError>;
+
+    /// Whether a new machine may be made and restored on another thread while its snapshot arrives. Otherwise the receiver of a state
+    /// transfer holds the whole encoded snapshot in memory first.
+    ///
+    /// The old machine is still in use meanwhile, so the two must share no state. The checksum is verified last, so [`Self::restore`]
+    /// must not allocate by a length in the image without a limit. If the snapshot is corrupt or its transfer is abandoned, reads may
+    /// fail and the new machine is dropped.
+    fn restores_concurrently(&self) -> bool {
+        false
+    }
 
     /// Validates an untrusted request on the leader, before it is logged. Returns whether to treat it as a
     /// write or a read, or `None` to reject it.
@@ -406,6 +412,10 @@ impl StateMachine for Box<dyn StateMachine> {
 
     fn restore(&mut self, version: u32, image: &mut dyn Read) -> Result<(), RestoreError> {
         (**self).restore(version, image)
+    }
+
+    fn restores_concurrently(&self) -> bool {
+        (**self).restores_concurrently()
     }
 
     fn check(&self, request: &[u8], asked: Verb) -> Option<Verb> {

@@ -175,6 +175,10 @@ impl StateMachine for Store {
         Ok(())
     }
 
+    fn restores_concurrently(&self) -> bool {
+        true
+    }
+
     fn check(&self, request: &[u8], asked: Verb) -> Option<Verb> {
         match Command::parse(request)? {
             Command::Get { .. } | Command::Length { .. } => Some(Verb::Read),

@@ -82,6 +82,10 @@ impl StateMachine for KvStore {
         Ok(())
     }
 
+    fn restores_concurrently(&self) -> bool {
+        true
+    }
+
     fn check(&self, request: &[u8], asked: Verb) -> Option<Verb> {
         match Command::parse(request) {
             Ok(Command::Many { commands } | Command::IfUnchanged { commands, .. })

@@ -110,10 +110,12 @@ impl<M: StateMachine> Replica<M> {
         };
         let state = State::new(&config, views.map(|(view, normal)| (config.past.recovers_in(view), normal)));
         let ctx = Context::new(now, config);
+        let machine = machines.make();
+        let restorer = Restorer::new(machines, &machine);
         let mut replica = Self {
             peers: Peers::new(&ctx, views.is_none()),
             handshake: Handshake::new(&ctx, views.is_some()),
-            service: Service::of(machines.make(), ctx.config.client_sessions_max),
+            service: Service::of(machine, ctx.config.client_sessions_max),
             leader: Leader::new(&ctx, &state),
             follower: Follower::new(&ctx),
             pipeline: Pipeline::new(&ctx),
@@ -136,7 +138,7 @@ impl<M: StateMachine> Replica<M> {
             leadership_transfer: None,
             diverged: None,
             bad_snapshots: 0,
-            restorer: Restorer::new(machines),
+            restorer,
             state,
             ctx,
         };

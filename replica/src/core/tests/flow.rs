@@ -137,7 +137,7 @@ fn a_snapshot_takes_few_round_trips_and_survives_loss() {
     let pair = [&[0][..], &(value.len() as u32).to_le_bytes(), &value].concat();
     let mut state = donor_of(1).service.snapshot(op(1));
     (state.image, state.contents) = (Image::new(7, move |out| out.write_all(&pair)), 0);
-    let (snapshot, restorer) = (state.encode(), Restorer::<Store>::new(Maker::default()));
+    let (snapshot, restorer) = (state.encode(), Restorer::new(Maker::default(), &Store::default()));
     // One block per round trip would take 384.
     for (period, round_trips_max) in [(u64::MAX, 12), (13_001, 25), (997, 450)] {
         let (mut donor, mut ctx) = (donor_of(1), Context::new(0, config(1, 3)));

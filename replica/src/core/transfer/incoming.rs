@@ -5,15 +5,16 @@
 //! what the core does.
 //!
 //! The receiver holds less than 13 MiB of encoded bytes: [`QUEUED_BYTES`], a request window of 4 MiB, and a few parts.
+//! A machine without [`StateMachine::restores_concurrently`] is restored only when the whole snapshot is installed.
 
 use std::any::Any;
 use std::collections::BTreeMap;
-use std::io;
 use std::panic::AssertUnwindSafe;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{SyncSender, sync_channel};
+use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
+use std::{fmt, io, iter};
 
 use bytes::Bytes;
 use electrode::types::OpNumber;
@@ -30,43 +31,63 @@ const PART: u64 = PART_BYTES as u64;
 
 /// A restored `Service`, whose type is erased so that the protocol's components need no type parameter.
 type Outcome = Result<(Box<dyn Any + Send>, Box<dyn Staged>), String>;
+type Restore = Box<dyn FnOnce(&mut dyn Iterator<Item = Vec<u8>>) -> Outcome + Send>;
 
 /// Provides the state machine and the storage for each snapshot.
 #[derive(Debug)]
 pub struct Restorer<M> {
     pub machines: Maker<M>,
     pub staging: Staging,
+    is_concurrent: bool,
 }
 
 impl<M: StateMachine> Restorer<M> {
-    pub fn new(machines: Maker<M>) -> Self {
-        Self { machines, staging: Staging::default() }
+    /// `current` is one of the `machines`.
+    pub fn new(machines: Maker<M>, current: &M) -> Self {
+        Self { machines, staging: Staging::default(), is_concurrent: current.restores_concurrently() }
     }
 
     pub fn start(&self, op: OpNumber, total_bytes: u64, client_sessions_max: usize) -> IncomingSnapshot {
-        let (machine, mut staged) = (self.machines.make(), self.staging.begin());
-        let (queue, parts) = sync_channel::<Vec<u8>>(QUEUED_BYTES / PART_BYTES);
-        let is_abandoned = Arc::new(AtomicBool::new(false));
-        let stop = Arc::clone(&is_abandoned);
-        let restore = move || -> Outcome {
-            let parts =
-                parts.iter().take_while(|_| !stop.load(Ordering::Relaxed)).inspect(|part| staged.write(part));
-            match Service::restore_parts(machine, parts, total_bytes, client_sessions_max) {
+        let (machines, mut staged) = (self.machines.clone(), self.staging.begin());
+        let restore = move |parts: &mut dyn Iterator<Item = Vec<u8>>| -> Outcome {
+            let parts = parts.inspect(|part| staged.write(part));
+            match Service::restore_parts(machines.make(), parts, total_bytes, client_sessions_max) {
                 Ok((service, last)) if last == op => Ok((Box::new(service), staged)),
                 Ok(_) => Err(format!("it does not end at the declared op {op}")),
                 Err(error) => Err(error.to_string()),
             }
         };
-        let thread = thread::Builder::new().name("restore".into()).stack_size(STACK_BYTES).spawn(restore);
-        let worker = Some(AssertUnwindSafe(Worker { queue, thread }));
+        let is_abandoned = Arc::new(AtomicBool::new(false));
+        let worker = if self.is_concurrent {
+            let (queue, parts) = sync_channel(QUEUED_BYTES / PART_BYTES);
+            let stop = Arc::clone(&is_abandoned);
+            let run = move || restore(&mut parts.iter().take_while(|_| !stop.load(Ordering::Relaxed)));
+            let thread = thread::Builder::new().name("restore".into()).stack_size(STACK_BYTES).spawn(run);
+            Worker::Thread { queue, thread }
+        } else {
+            Worker::Deferred { bytes: Vec::new(), restore: Mutex::new(Box::new(restore)) }
+        };
+        let worker = Some(AssertUnwindSafe(worker));
         IncomingSnapshot { op, total_bytes, parts: BTreeMap::new(), released: 0, is_abandoned, worker }
     }
 }
 
-#[derive(Debug)]
-struct Worker {
-    queue: SyncSender<Vec<u8>>,
-    thread: io::Result<JoinHandle<Outcome>>,
+enum Worker {
+    Thread {
+        queue: SyncSender<Vec<u8>>,
+        thread: io::Result<JoinHandle<Outcome>>,
+    },
+    /// The snapshot becomes a single part, so its checksum is verified first. The mutex only keeps the replica `Sync`.
+    Deferred {
+        bytes: Vec<u8>,
+        restore: Mutex<Restore>,
+    },
+}
+
+impl fmt::Debug for Worker {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Worker")
+    }
 }
 
 /// A snapshot that has no effect until [`Self::finish`]. Dropping it frees its state machine and its staged bytes.
@@ -76,7 +97,7 @@ pub struct IncomingSnapshot {
     total_bytes: u64,
     /// The parts that are being reassembled, by offset.
     parts: BTreeMap<u64, Vec<u8>>,
-    /// The bytes before this offset have gone to the thread.
+    /// The bytes before this offset have gone to the worker.
     released: u64,
     is_abandoned: Arc<AtomicBool>,
     worker: Option<AssertUnwindSafe<Worker>>,
@@ -108,9 +129,12 @@ impl IncomingSnapshot {
     }
 
     fn release_part(&mut self) {
-        if let Some((worker, part)) = self.worker.as_ref().zip(self.parts.remove(&self.released)) {
-            // If the thread has failed, `finish` reports why.
-            let _ = worker.queue.send(part);
+        if let Some((worker, part)) = self.worker.as_deref_mut().zip(self.parts.remove(&self.released)) {
+            match worker {
+                // If the thread has failed, `finish` reports why.
+                Worker::Thread { queue, .. } => drop(queue.send(part)),
+                Worker::Deferred { bytes, .. } => bytes.extend(part),
+            }
         }
         self.released += PART;
     }
@@ -123,7 +147,13 @@ impl IncomingSnapshot {
     }
 
     fn join(&mut self) -> Option<Outcome> {
-        let Worker { queue, thread } = self.worker.take()?.0;
+        let (queue, thread) = match self.worker.take()?.0 {
+            Worker::Thread { queue, thread } => (queue, thread),
+            Worker::Deferred { .. } if self.is_abandoned.load(Ordering::Relaxed) => return None,
+            Worker::Deferred { bytes, restore } => {
+                return Some(restore.into_inner().ok()?(&mut iter::once(bytes)));
+            }
+        };
         drop(queue);
         Some(match thread.map(JoinHandle::join) {
             Ok(Ok(outcome)) => outcome,

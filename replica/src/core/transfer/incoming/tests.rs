@@ -10,7 +10,7 @@ const POISON: u8 = 0xff;
 
 /// Counts the bytes that it restores, and panics at a read that starts with [`POISON`].
 #[derive(Debug, Default)]
-struct Counter(Arc<AtomicUsize>);
+struct Counter(Arc<AtomicUsize>, bool);
 
 impl StateMachine for Counter {
     fn apply(&mut self, _: &[u8], _: At, _: &mut Vec<u8>) -> Result<(), Halt> {
@@ -31,6 +31,10 @@ impl StateMachine for Counter {
         }
         Ok(())
     }
+
+    fn restores_concurrently(&self) -> bool {
+        self.1
+    }
 }
 
 fn snapshot(total_bytes: usize) -> Vec<u8> {
@@ -42,9 +46,14 @@ fn snapshot(total_bytes: usize) -> Vec<u8> {
 }
 
 fn start(op: OpNumber, total_bytes: usize) -> (IncomingSnapshot, Arc<AtomicUsize>) {
+    start_as(true, op, total_bytes)
+}
+
+fn start_as(is_concurrent: bool, op: OpNumber, total_bytes: usize) -> (IncomingSnapshot, Arc<AtomicUsize>) {
     let restored = Arc::default();
     let counter = Arc::clone(&restored);
-    let restorer = Restorer::new(Maker::new(move || Counter(Arc::clone(&counter))));
+    let machines = Maker::new(move || Counter(Arc::clone(&counter), is_concurrent));
+    let restorer = Restorer::new(machines.clone(), &machines.make());
     (restorer.start(op, total_bytes as u64, 8), restored)
 }
 
@@ -103,5 +112,23 @@ fn an_abandoned_snapshot_frees_its_state_machine() {
         incoming.write(0, &bytes[..received], received as u64);
         drop(incoming);
         assert_eq!(Arc::strong_count(&restored), 1);
+    }
+}
+
+#[test]
+fn a_machine_that_may_share_state_sees_only_a_verified_snapshot_that_is_installed() {
+    let good = snapshot(2 * QUEUED_BYTES);
+    let mut corrupt = good.clone();
+    corrupt[QUEUED_BYTES] ^= 1;
+    for (bytes, is_finished, is_restored) in
+        [(&good, true, true), (&good, false, false), (&corrupt, true, false)]
+    {
+        let (mut incoming, restored) = start_as(false, OP, bytes.len());
+        incoming.write(0, bytes, bytes.len() as u64);
+        assert_eq!(restored.load(Ordering::SeqCst), 0);
+        let installed =
+            is_finished.then_some(incoming).and_then(|incoming| incoming.finish::<Counter>().ok());
+        assert_eq!(installed.is_some_and(|(_, stored)| stored == good), is_restored);
+        assert_eq!(restored.load(Ordering::SeqCst) > 0, is_restored);
     }
 }
