@@ -6,6 +6,7 @@ use super::machine::{Copied, Fate, Machine, Process};
 use super::weather::{MS, US};
 use super::world::{Fault, Happening, World};
 use electrode::types::ReplicaId;
+use electrode_replica::core::Electorate;
 use electrode_replica::node::config::Durability;
 
 /// How long after the faults everything must have settled (C10).
@@ -135,12 +136,23 @@ impl World {
             && machine.fate == Fate::Returns
             && self.may_forget(node)
             && self.may_lose(node)
+            && !self.revives_old_quorum(node, &copy.disk)
         {
             trace!(self, "r{node} will start from the copy");
             let machine = &mut self.nodes[node];
             machine.copy.iter_mut().for_each(|copy| copy.is_due = true);
             machine.dies_in = Some(self.rng.u32(0..60));
         }
+    }
+
+    /// Whether a quorum of the voters that `copy` knows would be rolled back at once. They would need nobody who remembers more (D7).
+    fn revives_old_quorum(&self, node: usize, copy: &Disk) -> bool {
+        let old = copy.past.electorate().unwrap_or_else(|| Electorate::founders(self.weather.voters()));
+        let is_rolled_back = |id: &ReplicaId| {
+            let is_due = self.nodes[id.index()].copy.as_ref().is_some_and(|copy| copy.is_due);
+            id.index() == node || is_due || !self.checker.is_whole(id.index())
+        };
+        !copy.past.forgot() && old.count(old.voters().iter().filter(is_rolled_back)) >= old.quorum()
     }
 
     /// A minority may be without its memory at a time, or without a part of it, or gone.
