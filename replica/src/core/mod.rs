@@ -115,6 +115,7 @@ impl<M: StateMachine> Replica<M> {
     /// Queued requests become Prepares only when no other action is left, so a burst of requests shares a batch.
     pub fn next_action(&mut self) -> Option<Action> {
         self.ctx.pop().or_else(|| {
+            self.upgrade_new_group();
             let time_ms = self.cluster_time_ms();
             if self.state.is_leader() {
                 self.prepare_queued(time_ms);
@@ -169,7 +170,6 @@ impl<M: StateMachine> Replica<M> {
         }
         self.handshake.tick(&mut self.ctx, &self.state, &self.peers);
         self.open_when_formed();
-        self.upgrade_new_group();
         let Self { ctx, state, peers, .. } = self;
         self.donor.tick(ctx, state, peers);
         self.membership.tick(ctx, state);

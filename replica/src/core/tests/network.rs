@@ -47,7 +47,10 @@ impl Network {
         for _ in 0..ms / 5 {
             self.now += 5 * MS;
             for member in self.running().iter() {
-                self.replicas[member.index()].on_tick(self.now);
+                // Like the driver, which never ticks a follower that keeps hearing its leader.
+                if self.replicas[member.index()].next_deadline().is_some_and(|at| at <= self.now) {
+                    self.replicas[member.index()].on_tick(self.now);
+                }
                 while let Some(action) = self.replicas[member.index()].next_action() {
                     self.execute(member, &action);
                     self.history.push((member, action));
