@@ -49,6 +49,15 @@ pub(super) fn status(
         };
         let (statuses, obstacle) = look.map_err(system("query the status"))?;
         if obstacle.is_none() || Instant::now() >= deadline {
+            // A member that started during the wait has not reported its version yet.
+            let is_stale = wait.is_some()
+                && obstacle.is_none()
+                && statuses
+                    .iter()
+                    .zip(&members)
+                    .any(|(status, member)| status.is_some() && member.protocol_version.is_none());
+            let fresh = is_stale.then(&mut locate).and_then(Result::ok).map(|(_, fresh, _)| fresh);
+            let members = fresh.filter(|fresh| fresh.len() == members.len()).unwrap_or(members);
             break (config, members, statuses, obstacle);
         }
     };

@@ -44,7 +44,7 @@ fn a_wiped_follower_fetches_the_state_through_the_rate_limit() {
 #[test]
 fn bad_options_are_usage_errors() {
     for (line, expected) in [
-        ("bench --rtt-ms -1", "from 0 to 1000"),
+        ("bench --rtt-ms -1", "from 0 to 250"),
         ("bench --loss-percent nan", "from 0 to 50"),
         ("cluster --link-mbit 0", "from 0.1 to"),
         ("cluster --queue-kb 100", "--link-mbit"),

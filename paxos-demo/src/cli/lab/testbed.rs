@@ -21,9 +21,9 @@ const LINKS: &str = "Emulated links between replicas (need root; clients bypass 
 #[derive(Copy, Clone, Debug, Default, Args, Serialize)]
 #[non_exhaustive]
 pub struct LinkArgs {
-    /// Round-trip time, in milliseconds.
+    /// Round-trip time, in milliseconds. At most 250, because it must stay below the default leader timeout.
     #[arg(long, help_heading = LINKS, value_name = "MS", default_value_t, allow_negative_numbers = true,
-          value_parser = |text: &str| within(text, 0.0..=1000.0))]
+          value_parser = |text: &str| within(text, 0.0..=250.0))]
     rtt_ms: f64,
     /// Packet loss in each direction.
     #[arg(long, help_heading = LINKS, value_name = "PERCENT", default_value_t, allow_negative_numbers = true,

@@ -12,7 +12,7 @@ pub enum RequestError {
     /// Nobody answered in time: whether it was applied is not known.
     #[error(
         "no response within {waited_ms} ms after {sends} attempts; the request may or may not have been \
-         applied. Check that a majority is running and reachable"
+         applied. Check that a majority is running and reachable, and that `request_timeout_ms` suits the link"
     )]
     Unknown {
         /// How long it was waited for.
