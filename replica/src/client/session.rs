@@ -97,6 +97,8 @@ pub struct Session<C = ()> {
     near: Option<usize>,
     /// Whom the request under way went to last.
     asked: usize,
+    /// Whom it went to first.
+    first_asked: usize,
     /// The request, if it fits a datagram.
     packet: Vec<u8>,
     /// What the upload or download sends next.
@@ -166,6 +168,7 @@ impl<C> Session<C> {
             request: 0,
             busy: false,
             target,
+            first_asked: target,
             left: None,
             near: None,
             packet: Vec::new(),
@@ -321,7 +324,7 @@ impl<C> Session<C> {
             }
         };
         self.pulled = Vec::new();
-        self.busy = true;
+        (self.busy, self.first_asked) = (true, self.target);
         (self.started, self.waits_since) = (now, Some(now));
         let (is_near, response_time) = (self.is_near(), self.response_times[usize::from(self.is_read())]);
         self.retry = if is_near { group.retry() } else { response_time.retry(group) };
@@ -361,9 +364,13 @@ impl<C> Session<C> {
     }
 
     /// Records the first response to a request that crossed the network, and returns since when it was awaited.
-    fn measure(&mut self, now: Instant) -> Option<Instant> {
+    ///
+    /// The wait for a silent member is no response time. It is a multiple of the retry interval, which would then grow with every request.
+    fn measure(&mut self, leader: usize, now: Instant) -> Option<Instant> {
         let since = self.waits_since.take().filter(|_| !self.is_near())?;
-        self.response_times[usize::from(self.is_read())].record(now - self.started, self.tries > 1);
+        if [leader, self.target].contains(&self.first_asked) {
+            self.response_times[usize::from(self.is_read())].record(now - self.started, self.tries > 1);
+        }
         Some(since)
     }
 

@@ -43,7 +43,7 @@ impl<C> Session<C> {
         }
         match reply.status {
             ReplyStatus::Ok => {
-                self.measure(now);
+                self.measure(reply.leader.index(), now);
                 if self.tries > 1 && !self.is_read() && reply.leader.index() < group.members().len() {
                     // A slow leader may respond after the session has turned elsewhere.
                     self.target = reply.leader.index();

@@ -79,7 +79,7 @@ impl<C> Session<C> {
     /// The transfer has advanced, so the retries start afresh.
     pub(super) fn progress(&mut self, group: &Group, now: Instant) {
         // The retry must not preempt the flow's own recovery, even if a queue builds up during the transfer.
-        let first_response = self.measure(now).map(|since| now - since);
+        let first_response = self.measure(self.target, now).map(|since| now - since);
         if let Some(round_trip) = first_response.max(self.retransmit_at().map(|at| at - now)) {
             self.retry = self.retry.max(bounded(group, round_trip * ROUND_TRIPS_MAX));
         }

@@ -269,8 +269,8 @@ fn a_long_link_causes_no_duplicates_once_it_is_measured() {
         let mut world = World::new(Link { rtt, ..FAST }, 1);
         for round in 0..30 {
             let [write, read] = world.write_and_read(bytes);
-            assert!(round < 5 || write.datagrams == datagrams, "{write:?}");
-            assert!(round < 5 || read.datagrams == if bytes == 64 { 2 } else { 5 }, "{read:?}");
+            assert!(round < 8 || write.datagrams == datagrams, "{write:?}");
+            assert!(round < 8 || read.datagrams == if bytes == 64 { 2 } else { 5 }, "{read:?}");
         }
     }
 }

@@ -74,6 +74,21 @@ fn one_slow_ack_does_not_delay_all_later_retries() {
     }
 }
 
+#[test]
+fn reads_that_start_at_a_dead_member_do_not_lengthen_the_retry_interval() {
+    let (group, mut session, mut now) = (group().reading_at(Some(2)), Session::<()>::new(0), Instant::now());
+    for _ in 0..10 {
+        session.begin_as(&group, Verb::Read, b"get", now);
+        assert_eq!(session.resend_at(), now + RETRY);
+        while session.target() == 2 {
+            now = session.resend_at();
+            session.on_time(&group, now);
+        }
+        let reply = answer(&session, session.request(), ReplyStatus::Ok, 0);
+        assert_eq!(session.on_reply(&group, &reply, now), Step::Done);
+    }
+}
+
 /// Gives up at the end; what was answered before is told by `answers`.
 fn fate(answers: impl Fn(&Group, &mut Session, &[u8], Instant)) -> RequestError {
     let group = group();
