@@ -42,7 +42,7 @@ pub struct PeerInfo {
     pub(crate) supported: Version,
     /// The group's version, as far as it knows.
     pub(crate) active: Version,
-    /// It started without state and is still in view 0.
+    /// It started without state and has seen no change of leader.
     pub(crate) is_new: bool,
     /// Its Unix time in milliseconds, or 0, and the largest state that it can hold.
     pub(crate) host: Option<(u64, u64)>,

@@ -92,8 +92,10 @@ impl Peer {
 }
 
 impl Peers {
+    /// A lost info makes its sender look like release 0.1.1, so the move to version 2 leaves a group new.
     fn is_new(&self, state: &State) -> bool {
-        self.started_empty && state.view() == View(0)
+        self.started_empty
+            && [View(0), compat::first_reconfigurable_view(ReplicaId(0))].contains(&state.view())
     }
 
     pub fn send_info(&self, ctx: &mut Context, state: &State, to: ReplicaId) {

@@ -94,6 +94,15 @@ fn a_new_group_with_release_0_1_1_moves_to_version_2_after_its_first_op() {
 }
 
 #[test]
+fn a_new_group_reaches_version_3_although_its_first_infos_were_lost() {
+    let mut network = started(0, &[2]);
+    assert_eq!((network.write(&plain_write()), network.versions()), (ReplyStatus::Ok, vec![2; 3]));
+    network.old = ReplicaSet::EMPTY;
+    network.run(3000);
+    assert_eq!(network.versions(), [3; 3]);
+}
+
+#[test]
 fn a_group_with_data_stays_at_version_1_when_its_last_member_appears() {
     let mut network = Network { old: members(&[2]), down: members(&[3]), ..Network::new(3, 1) };
     network.run(500);

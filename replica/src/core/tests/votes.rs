@@ -19,6 +19,8 @@ fn founders() -> Electorate {
 }
 
 fn knows(replica: &mut Replica, peer: u8) {
+    // These groups exist already. A new one would move to version 2 by itself.
+    replica.peers.awaits_first_commit = false;
     from(replica, 0, peer, PeerMessage::Voters { who: founders(), members: 4 });
 }
 
