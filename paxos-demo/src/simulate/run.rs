@@ -76,6 +76,15 @@ fn run_once(seed: u64, setting: &Setting) -> Outcome {
     run_in(Weather { expiry: is_expiry_seed(seed), ..weather }, rng, seed, setting)
 }
 
+/// Runs a seed's settings with another random schedule. Schedule 0 is the seed's own.
+#[cfg(test)]
+pub(super) fn run_schedule(seed: u64, schedule: u64, setting: &Setting) -> Outcome {
+    let mut rng = Rng::with_seed(seed);
+    let weather = Weather::draw(&mut rng, setting.replicas, setting.durability);
+    let rng = Rng::with_seed(rng.get_seed() ^ schedule);
+    run_in(Weather { expiry: is_expiry_seed(seed), ..weather }, rng, seed, setting)
+}
+
 /// The same in a weather of the caller's.
 pub(super) fn run_in(mut weather: Weather, rng: Rng, seed: u64, setting: &Setting) -> Outcome {
     weather.storm_ns = setting.storm_ms.map_or(weather.storm_ns, |ms| weather.storm_ns.min(ms * MS));

@@ -17,21 +17,24 @@ fn clean_seeds() -> u64 {
     by_tier(60, 2000)
 }
 
-/// Seeds within which each planted bug has to be noticed. Most are within ten; P2 shows in one of a thousand.
+/// Seeds within which each planted bug has to be noticed. Most are within ten; P2 needs thousands.
 const PLANT_SEEDS: u64 = 5000;
+/// Schedules that are tried with a recorded seed before the search continues with later seeds.
+const PLANT_SCHEDULES: u64 = 300;
 
-/// A seed that exposes each planted bug. The default tier starts its search there, and the full tier at 0.
-/// A protocol change can move these seeds, which only makes the search longer; the test prints the seeds that it found.
+/// A seed and a schedule that expose each planted bug. A protocol change alters the run, but the seed's settings still favour the bug.
+/// The default tier therefore tries those settings with further schedules, and prints the one that it found. The full tier searches the seeds from 0.
 #[rustfmt::skip]
-const RECORDED_SEEDS: &[(Plant, u64)] = {
+const RECORDED_SEEDS: &[(Plant, u64, u64)] = {
     use Plant::*;
     &[
-        (A1, 0), (A2, 1), (A3, 1), (A4, 0), (A5, 0), (A6, 6), (A7, 6), (A8, 171), (A9, 0),
-        (A11, 0), (A17, 0), (B1, 0), (B2, 3), (B3, 2), (B4, 5), (P1, 0), (P2, 169), (P3, 0),
-        (P4, 8), (P5, 0), (P6, 14), (P7, 0), (P8, 120), (P9, 0), (P10, 1), (P11, 1), (P12, 112),
-        (P13, 177), (P14, 22), (P15, 78), (P16, 25), (P17, 2), (P18, 28), (P19, 252), (P20, 0), (P21, 26),
-        (P22, 0), (P23, 59), (P24, 2), (P25, 19), (P26, 115), (P27, 3), (P28, 36), (K1, 14), (K2, 55),
-        (T1, 71), (T2, 15),
+        (A1, 0, 0), (A2, 1, 0), (A3, 1, 0), (A4, 0, 0), (A5, 0, 0), (A6, 6, 0), (A7, 6, 0),
+        (A8, 177, 0), (A9, 0, 0), (A11, 0, 0), (A17, 0, 0), (B1, 0, 0), (B2, 3, 2), (B3, 2, 0),
+        (B4, 5, 18), (P1, 0, 0), (P2, 169, 179), (P3, 0, 0), (P4, 8, 0), (P5, 0, 0), (P6, 14, 5),
+        (P7, 0, 0), (P8, 120, 5), (P9, 0, 0), (P10, 1, 0), (P11, 1, 0), (P12, 112, 101), (P13, 177, 0),
+        (P14, 22, 4), (P15, 78, 5), (P16, 25, 0), (P17, 6, 0), (P18, 28, 1), (P19, 252, 17), (P20, 0, 0),
+        (P21, 26, 0), (P22, 0, 0), (P23, 59, 0), (P24, 2, 1), (P25, 19, 0), (P26, 115, 5), (P27, 3, 0),
+        (P28, 36, 0), (K1, 14, 35), (K2, 55, 3), (T1, 71, 2), (T2, 15, 0),
     ]
 };
 
@@ -123,8 +126,14 @@ fn groups_make_progress_on_slow_links_with_short_queues() {
 fn planted_bugs_are_noticed() {
     for plant in Plant::ALL.iter().filter(|plant| !plant.needs_story()) {
         let setting = Setting { plants: (*plant).into(), ..Setting::default() };
-        let recorded = RECORDED_SEEDS.iter().find(|(recorded, _)| recorded == plant);
-        let (_, seed) = recorded.unwrap_or_else(|| panic!("{plant} is missing from RECORDED_SEEDS"));
+        let recorded = RECORDED_SEEDS.iter().find(|(recorded, ..)| recorded == plant);
+        let (_, seed, first) = recorded.unwrap_or_else(|| panic!("{plant} is missing from RECORDED_SEEDS"));
+        let mut schedules = (*first..first + by_tier(PLANT_SCHEDULES, 0))
+            .map(|schedule| super::run::run_schedule(*seed, schedule, &setting));
+        if let Some(skipped) = schedules.position(|outcome| outcome.violation.is_some()) {
+            println!("{plant}: seed {seed}, schedule {}", first + skipped as u64);
+            continue;
+        }
         let summary = run_seeds(by_tier(*seed, 0), PLANT_SEEDS, &setting, None);
         let outcome = summary.violation.unwrap_or_else(|| {
             panic!("{plant} ({}) went unnoticed in {PLANT_SEEDS} seeds", plant.describe())

@@ -79,10 +79,15 @@ impl World {
         }
     }
 
-    /// A new file for a member that has asked for one and knows only the first `known` members. It gets it only if all of those are lost: it
-    /// has to learn the rest from any that is left (M7).
+    /// A new file for a member that has asked for one and knows only the first `known` members. It gets it only if all of those are lost,
+    /// or have lost their state and asked too: it has to learn the rest from any other (M7).
     pub(super) fn new_file(&mut self, node: usize, known: usize) -> Option<Vec<SocketAddr>> {
-        let is_alone = || (0..known).all(|other| other == node || self.nodes[other].fate != Fate::Returns);
+        let is_stranded =
+            |other: usize| self.nodes[other].file == File::Doubted && !self.checker.is_whole(other);
+        let is_alone = || {
+            (0..known)
+                .all(|other| other == node || self.nodes[other].fate != Fate::Returns || is_stranded(other))
+        };
         if !self.calm || self.nodes[node].file != File::Doubted || !is_alone() {
             return None;
         }
