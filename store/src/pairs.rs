@@ -7,11 +7,10 @@
 use std::sync::Arc;
 
 use electrode_replica::digest::Chain;
-use imbl::OrdMap;
 
 use super::databases::{DATABASES, database_of};
 use super::key::{self, Key, Name};
-use super::space::Space;
+use super::space::{PairMap, Space};
 use super::watches::Watches;
 
 /// Pairs that one command drops at most because their deadline has come. It brings at most one deadline, so
@@ -229,7 +228,7 @@ impl KvStore {
     }
 
     /// All of it, by database, at no cost: what changes later is copied then.
-    pub(super) fn snapshot(&self) -> Vec<OrdMap<Key, Pair>> {
+    pub(super) fn snapshot(&self) -> Vec<PairMap> {
         self.spaces.iter().map(|space| space.pairs.clone()).collect()
     }
 

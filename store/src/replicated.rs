@@ -8,12 +8,12 @@ use std::io::Read;
 use electrode_replica::{
     ANSWER_BYTES_MAX, At, Changes, Ground, Halt, Image, RestoreError, StateMachine, Stats, Verb,
 };
-use imbl::OrdMap;
 use zerocopy::byteorder::little_endian::{U32, U64};
 use zerocopy::{FromBytes, FromZeros, Immutable, IntoBytes, KnownLayout, Unaligned};
 
 use super::admission::scans_too_much;
 use super::pairs::PAIR_OVERHEAD_BYTES;
+use super::space::PairMap;
 use super::watches::Watches;
 use super::{Command, KEPT_RESULT_BYTES_MAX, KvStore};
 
@@ -44,7 +44,7 @@ impl StateMachine for KvStore {
 
     fn image(&self) -> Image {
         let (spaces, watches) = (self.snapshot(), self.watches.clone());
-        let count = spaces.iter().map(OrdMap::len).sum::<usize>() as u64;
+        let count = spaces.iter().map(PairMap::len).sum::<usize>() as u64;
         let was_watched = !watches.is_empty();
         // To the byte, or it is written once more to find that out.
         let bytes = (self.bytes() - count * (PAIR_OVERHEAD_BYTES - size_of::<PairHeader>() as u64)) as usize

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use electrode_replica::digest::Chain;
-use imbl::OrdMap;
 use inline_array::InlineArray;
 
 use super::key::{Key, Name};
@@ -13,11 +12,14 @@ use super::pairs::{PAIR_OVERHEAD_BYTES, Pair};
 /// Beyond so many pairs they are given back by a thread of their own.
 const MANY_PAIRS: usize = 10_000;
 
+/// A write checks at each level that no snapshot shares the node. Without weak references, that check is a plain load.
+pub(super) type PairMap = imbl::GenericOrdMap<Key, Pair, archery::ArcTK>;
+
 /// A database. A copy of `pairs` is free, and later changes copy only what they touch: this is what makes a snapshot of any size cost
 /// nothing while it is taken.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Space {
-    pub pairs: OrdMap<Key, Pair>,
+    pub pairs: PairMap,
     /// Hash of all pairs, whatever the order in which they came.
     pub contents: u64,
     /// Keys that have a deadline, by deadline. Follows from `pairs`.
