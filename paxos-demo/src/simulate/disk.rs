@@ -31,6 +31,8 @@ pub(super) struct Disk {
     pub durable: OpNumber,
     /// Durability `disk`: the host lost power since the last start.
     pub lost_power: bool,
+    /// The disk has dropped a synced batch at some time.
+    pub has_lost_synced_data: bool,
     /// Last op that the sync under way will make safe.
     pub syncing: Option<OpNumber>,
     pub writing: Option<Writing>,
@@ -111,6 +113,7 @@ impl Disk {
     /// The same after a power loss that set the watermark back, so storage cannot tell whether the batch was acknowledged.
     pub(super) fn tear(&mut self) {
         self.log.pop();
+        self.has_lost_synced_data = true;
         self.durable = self.end();
         self.past.degrade_log(LogState::Uncertain);
     }

@@ -123,6 +123,8 @@ pub(super) struct Machine {
     pub fate: Fate,
     /// It lost its power since its process last ran: what was in files may be gone, and the kernel's log is.
     pub lost_power: bool,
+    /// The replica has reported that the group waits for the operator (D13).
+    pub awaits_operator: bool,
     /// Number of this life, 0 before the first.
     pub life: u32,
     /// The process shall die at this many more effects.
@@ -161,6 +163,7 @@ impl Machine {
             process: Process::Dead,
             fate: Fate::Returns,
             lost_power: false,
+            awaits_operator: false,
             full_until: 0,
             slower_ns: 0,
             is_saving: false,

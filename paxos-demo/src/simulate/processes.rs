@@ -61,6 +61,7 @@ impl Observer for Witnessed {
             let alone = leads_alone(&world, node, *view);
             world.violate(alone);
         }
+        world.nodes[node].awaits_operator |= matches!(action, Action::Say(News::AwaitsOperator { .. }));
         let World { checker, nodes, .. } = &mut *world;
         let disk = &nodes[self.node].disk;
         let checked = match action {
@@ -389,6 +390,10 @@ pub(super) fn step(shared: &Shared, node: usize) {
         let file = lock(shared).new_file(node, driver.replica().config().everybody());
         if let Some(members) = file {
             driver.locate(members)?;
+        }
+        let loss = lock(shared).loss_to_accept(node);
+        if let Some(last_op) = loss {
+            driver.accept_loss(last_op);
         }
         votes::bring(&mut driver, &newcomers);
         if wish.is_some_and(|wish| wish.ask(&mut driver)) {

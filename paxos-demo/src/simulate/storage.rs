@@ -34,6 +34,17 @@ impl World {
         trace!(self, "the log of r{node} is torn after op {end}");
     }
 
+    /// The operator accepts the loss if the group waits for that after the faults, but only for a disk that did drop synced data.
+    /// The checkers still require every committed op to survive. Returns where the longest log ends.
+    pub(super) fn loss_to_accept(&mut self, node: usize) -> Option<OpNumber> {
+        let machine = &mut self.nodes[node];
+        if !(self.calm && machine.disk.has_lost_synced_data && std::mem::take(&mut machine.awaits_operator)) {
+            return None;
+        }
+        trace!(self, "the operator accepts the loss at r{node}");
+        self.nodes.iter().map(|machine| machine.disk.end()).max()
+    }
+
     /// Durability `process`: a life begins with what the kernel logged for the one before; after a loss of power it knows that
     /// something may be missing.
     pub(super) fn take_kernel_log(&mut self, node: usize, kernel: &Kernel) {

@@ -2,13 +2,19 @@
 
 use std::net::SocketAddr;
 
-use electrode::types::ReplicaSet;
+use electrode::types::{OpNumber, ReplicaSet};
 
 use super::{Driver, DriverError};
 use crate::machine::StateMachine;
 use crate::wire::recovery::{Datagram, Request, Response, Step};
 
 impl<M: StateMachine> Driver<M> {
+    /// The operator accepts the loss of everything after `last_op` (D13).
+    #[doc(hidden)]
+    pub fn accept_loss(&mut self, last_op: OpNumber) {
+        self.replica.accept_loss(last_op);
+    }
+
     pub(super) fn on_recovery_request(
         &mut self,
         from: SocketAddr,
@@ -24,7 +30,7 @@ impl<M: StateMachine> Driver<M> {
             match request.step {
                 Step::Inspect | Step::Remove { .. } | Step::Upgrade { .. } => {}
                 Step::Fence { members } => self.replica.fence(ReplicaSet::from_mask(members)),
-                Step::AcceptLoss { last_op } => self.replica.accept_loss(last_op),
+                Step::AcceptLoss { last_op } => self.accept_loss(last_op),
             }
             // The response confirms that the step is on disk.
             self.act()?;
