@@ -20,7 +20,7 @@ use crate::machine::{At, Changes, Ground, Halt, Image, RestoreError, StateMachin
 /// A replicated state machine with typed commands. `Default` is its initial state, and its serde form is the
 /// snapshot.
 ///
-/// The rules of [`StateMachine`] apply: [`Self::apply`] must be deterministic, fast, free of side effects,
+/// The rules of [`StateMachine`] apply: [`Self::apply`] must be deterministic and free of side effects,
 /// and must not panic.
 ///
 /// Values are encoded as MessagePack, which has a single null: `Some(None)` and `Some(())` decode as `None`.
@@ -229,6 +229,10 @@ impl<A: App> StateMachine for Typed<A> {
     fn restore(&mut self, version: u32, image: &mut dyn Read) -> Result<(), RestoreError> {
         self.0 = if version == A::VERSION { unpack(image)? } else { A::upgrade(version, image)? };
         Ok(())
+    }
+
+    fn app_state(&self) -> Option<&dyn std::any::Any> {
+        Some(&self.0)
     }
 
     fn restores_concurrently(&self) -> bool {

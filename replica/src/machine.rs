@@ -18,8 +18,10 @@ pub const ANSWER_BYTES_MAX: usize = 1024;
 /// command and [`At`], not on clocks, files, random numbers or `HashMap` order. Members compare their
 /// responses and [`Stats::digest`], and warn with the first op at which they diverge.
 ///
-/// **Be fast.** Aim for 10 microseconds. The applying thread also sends heartbeats, and by default 300 ms
-/// without one causes a view change.
+/// **Slow calls delay requests, but not the protocol.** [`Self::apply`], [`Self::read`] and [`Self::image`] run one at
+/// a time, and heartbeats, acknowledgements and elections go on meanwhile. A leader steps down if one call takes
+/// ten leader timeouts, 3 s by default. The methods that classify a request or describe the state, such as
+/// [`Self::check`] and [`Self::stats`], run within the protocol and must take microseconds.
 ///
 /// **Do not panic.** A panic stops this member with an error, but the same command panics on every member and
 /// at every restart.
@@ -77,7 +79,7 @@ pub trait StateMachine: Send + 'static {
 
     /// Takes a snapshot of the current state, which another thread encodes.
     ///
-    /// This runs on the applying thread and must finish within a millisecond. Use persistent maps (the `imbl`
+    /// Requests to this member wait for this call. To keep it short, use persistent maps (the `imbl`
     /// crate) or copy-on-write `Arc`s.
     #[doc(alias = "snapshot")]
     fn image(&self) -> Image;
@@ -91,7 +93,7 @@ pub trait StateMachine: Send + 'static {
     fn restore(&mut self, version: u32, image: &mut dyn Read) -> Result<(), RestoreError>;
 
     /// Whether a new machine may be made and restored on another thread while its snapshot arrives. Otherwise the receiver of a state
-    /// transfer holds the whole encoded snapshot in memory first.
+    /// transfer holds the whole encoded snapshot in memory first, and does not respond while it restores it.
     ///
     /// The old machine is still in use meanwhile, so the two must share no state. The checksum is verified last, so [`Self::restore`]
     /// must not allocate by a length in the image without a limit. If the snapshot is corrupt or its transfer is abandoned, reads may
@@ -170,6 +172,12 @@ pub trait StateMachine: Send + 'static {
     /// A machine that had no name can be given one. `app` and names that begin with `app:` belong to [`App`](crate::App).
     fn machine_id(&self) -> String {
         crate::machine_id::UNNAMED.into()
+    }
+
+    /// The [`App`](crate::App) inside its adapter.
+    #[doc(hidden)]
+    fn app_state(&self) -> Option<&dyn Any> {
+        None
     }
 
     /// Whether a logged command has this machine's format, regardless of the state. This identifies a directory without a name.
@@ -404,6 +412,10 @@ impl StateMachine for Box<dyn StateMachine> {
 
     fn read(&self, query: &[u8], answer: &mut Vec<u8>) {
         (**self).read(query, answer);
+    }
+
+    fn app_state(&self) -> Option<&dyn Any> {
+        (**self).app_state()
     }
 
     fn image(&self) -> Image {

@@ -56,6 +56,7 @@ fn seeds() -> Vec<Vec<u8>> {
         PeerMessage::NewState { view, ordered_in: View(0), first: OpNumber(1), last: OpNumber(2), payload },
         PeerMessage::StateGone { view, oldest: op },
         PeerMessage::Nack { view, have: op, after: op, upto: OpNumber((1 << 48) - 1) },
+        PeerMessage::Backlog { view, limit: Some(op), delay_ns: u64::MAX },
         PeerMessage::GetSnapshot { op: OpNumber(0), offset: 1 << 40 },
         PeerMessage::SnapshotChunk { view, op, total_bytes: 9, offset: 4, bytes },
         PeerMessage::Fingerprint { op, fingerprint: u64::MAX, oldest: OpNumber(1) },

@@ -399,7 +399,11 @@ pub(super) fn step(shared: &Shared, node: usize) {
         if wish.is_some_and(|wish| wish.ask(&mut driver)) {
             lock(shared).wish = None;
         }
-        let sleep = driver.step()?;
+        let job = lock(shared).draw_job();
+        let sleep = match job {
+            Some((calls, ns)) => driver.step_slowly(calls, ns)?,
+            None => driver.step()?,
+        };
         driver.replica().check_invariants();
         let sleeps = sleep.filter(|(_, patience)| driver.endpoint_mut().arm(*patience));
         Ok::<_, DriverError>(sleeps.map(|(timeout, _)| timeout.as_nanos() as u64))
@@ -432,6 +436,12 @@ pub(super) fn step(shared: &Shared, node: usize) {
 }
 
 impl World {
+    /// The calls and the duration of a slow state machine's next job. Most jobs are short.
+    fn draw_job(&mut self) -> Option<(u32, u64)> {
+        let ns = self.weather.job_ns_max? >> self.rng.u32(..12);
+        Some((self.rng.u32(1..8), if self.calm || self.rng.bool() { 0 } else { ns }))
+    }
+
     /// What the disk gives back to a new life.
     fn remembered(&self, node: usize) -> Memory {
         let memory_only = self.memory_only();

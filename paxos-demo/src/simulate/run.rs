@@ -163,7 +163,7 @@ impl World {
                 return Err(format!("replica {node} does not run"));
             };
             let status = driver.replica().status();
-            if status.applied.0 != ops {
+            if status.applied.0 != ops || driver.replica().is_job_running() {
                 return Err(format!("replica {node} applied {} of {ops} ops: {status:?}", status.applied));
             }
             if driver.replica().service().machine().iter().any(|(_, pair)| pair.deadline_ms.is_some()) {

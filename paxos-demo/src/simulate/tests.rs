@@ -122,9 +122,35 @@ fn groups_make_progress_on_slow_links_with_short_queues() {
     assert!(dropped > 0, "no queue overflowed");
 }
 
+fn run_with_slow_machines(seed: u64, setting: &Setting) -> super::run::Outcome {
+    let mut rng = Rng::with_seed(seed);
+    let job_ns_max = Some([5 * MS, 200 * MS][seed as usize % 2]);
+    run_in(Weather { job_ns_max, ..Weather::draw(&mut rng, None, None) }, rng, seed, setting)
+}
+
+/// Nodes run their state machines in jobs, during which views change and snapshots arrive.
+#[test]
+fn slow_state_machines_break_no_rule() {
+    for seed in 0..by_tier(30, 500) {
+        let violation = run_with_slow_machines(seed, &Setting::default()).violation;
+        assert_eq!(violation.map(|violation| violation.to_string()), None, "seed {seed}");
+    }
+}
+
+#[test]
+fn reads_that_overtake_a_slow_state_machine_are_noticed() {
+    for (plant, recorded) in [(Plant::J1, 0), (Plant::J2, 0)] {
+        let setting = Setting { plants: plant.into(), ..Setting::default() };
+        let found = (recorded..PLANT_SEEDS)
+            .find_map(|seed| Some((seed, run_with_slow_machines(seed, &setting).violation?)));
+        let (seed, violation) = found.unwrap_or_else(|| panic!("{plant} went unnoticed"));
+        println!("{plant}: seed {seed}: {violation}");
+    }
+}
+
 #[test]
 fn planted_bugs_are_noticed() {
-    for plant in Plant::ALL.iter().filter(|plant| !plant.needs_story()) {
+    for plant in Plant::ALL.iter().filter(|plant| !plant.needs_story() && !plant.needs_slow_machine()) {
         let setting = Setting { plants: (*plant).into(), ..Setting::default() };
         let recorded = RECORDED_SEEDS.iter().find(|(recorded, ..)| recorded == plant);
         let (_, seed, first) = recorded.unwrap_or_else(|| panic!("{plant} is missing from RECORDED_SEEDS"));

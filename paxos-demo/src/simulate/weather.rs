@@ -75,6 +75,9 @@ pub(super) struct Weather {
     pub patience_ms: u64,
     /// How long there are faults.
     pub storm_ns: u64,
+    /// The longest job of a state machine during the faults. Tests set this; without it, commits are applied at once.
+    pub job_ns_max: Option<u64>,
+
     // The wire.
     /// Tests set this; no seed draws it. It outlasts the faults.
     pub link: Option<LinkModel>,
@@ -208,6 +211,7 @@ impl Weather {
             value_bytes_max: if large { 600 } else { [8, 40][rng.usize(0..2)] },
             patience_ms: [150, 60_000][rng.usize(0..2)],
             storm_ns: rng.u64(1000..6000) * MS,
+            job_ns_max: None,
             link: None,
             loss: pick(rng, &[0, 200, 40, 12, 6]),
             duplicate: pick(rng, &[0, 100, 20, 5]),

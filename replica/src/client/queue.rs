@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::thread::JoinHandle;
+use std::thread::{JoinHandle, ThreadId};
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
@@ -151,9 +151,20 @@ impl Drop for Consumer {
     }
 }
 
+thread_local! {
+    /// The thread that waits for this one before it ends.
+    static OWNER: std::cell::Cell<Option<ThreadId>> = const { std::cell::Cell::new(None) };
+}
+
+/// Makes [`join`] treat the calling thread as a part of `owner`.
+pub(crate) fn belong_to(owner: ThreadId) {
+    OWNER.set(Some(owner));
+}
+
 /// Joins a consumer's thread, unless this is that thread: waking a caller can drop the last handle there.
 pub(crate) fn join(thread: Option<JoinHandle<()>>) {
-    if let Some(thread) = thread.filter(|thread| thread.thread().id() != std::thread::current().id()) {
+    let own = OWNER.get().unwrap_or_else(|| std::thread::current().id());
+    if let Some(thread) = thread.filter(|thread| thread.thread().id() != own) {
         // The callers have been told why it ended.
         let _ = thread.join();
     }

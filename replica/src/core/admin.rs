@@ -225,24 +225,27 @@ impl<M: StateMachine> Replica<M> {
     /// Leaves for `view` once nothing is in flight. Without a view, cancels the transfer.
     fn transfer_to(&mut self, view: Option<View>, is_own: bool) {
         let Some(view) = view else { return self.end_transfer() };
-        let is_drained =
-            !self.has_reads() && !self.pipeline.has_queued() && self.state.commit() == self.state.last_op();
+        let is_drained = !self.has_reads()
+            && self.executor.queued_reads() == 0
+            && !self.pipeline.has_queued()
+            && self.state.applied() == self.state.last_op();
         if self.begin_transfer(is_own) || is_drained {
             self.leave_for(view, Departure::Handover);
         }
     }
 
-    /// The next view whose leader is a responsive voter that holds every committed op.
-    fn successor_view(&self, only: Option<ReplicaId>) -> Option<View> {
+    /// The next view whose leader is a responsive voter that holds every committed op, preferably one without a backlog.
+    pub(super) fn successor_view(&self, only: Option<ReplicaId>) -> Option<View> {
         let Self { ctx, state, .. } = self;
-        (1..MEMBERS_MAX as u64).map(|ahead| View(state.view().0 + ahead)).find(|view| {
+        let views = state.later_views().filter(|view| {
             let activity = &self.peers[state.leader_of(*view)].activity;
             state.is_leader()
                 && only.is_none_or(|only| only == state.leader_of(*view))
                 && state.voters().has(state.leader_of(*view))
                 && activity.progress.holds(state.commit())
                 && ctx.is_within(activity.heard_at, ctx.config.step_down_ns)
-        })
+        });
+        views.min_by_key(|view| self.peers[state.leader_of(*view)].is_backlogged(ctx))
     }
 
     /// During a transfer, defers the reply until the next leader is known.

@@ -28,6 +28,10 @@ pub struct Context {
     pub wall_clock_ms: u64,
     /// Members that get no messages (M9).
     pub removed: ReplicaSet,
+    /// The driver runs the state machine's jobs.
+    pub lends_jobs: bool,
+    /// Inputs do not wait for a restore. The thread's timing then affects the outputs, which a simulation cannot have.
+    pub polls_restores: bool,
     pub counters: Counters,
     pub responses: Tally,
     /// Backs log entries and queued reads.
@@ -40,7 +44,19 @@ impl Context {
     pub fn new(now: u64, config: ReplicaConfig) -> Self {
         let (counters, responses, payloads, datagrams, actions) = Default::default();
         let removed = config.past.places.removed().without(config.me);
-        Self { config, now, removed, wall_clock_ms: 0, counters, responses, payloads, datagrams, actions }
+        Self {
+            config,
+            now,
+            removed,
+            wall_clock_ms: 0,
+            lends_jobs: false,
+            polls_restores: false,
+            counters,
+            responses,
+            payloads,
+            datagrams,
+            actions,
+        }
     }
 
     /// Time never goes back, whatever the driver's clock does.

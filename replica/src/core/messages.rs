@@ -6,8 +6,8 @@ use super::log::LogEntry;
 use super::membership::Membership;
 use super::peers::{Greeting, Missing};
 use super::plant::Plant;
-use super::transfer::{Chunk, Donor, Fetch, Restorer};
-use super::{Action, Context, Departure, Intent, Replica, Role};
+use super::transfer::{Chunk, Donor, Download, Fetch, Restorer};
+use super::{Action, Context, Departure, Intent, Replica, Role, hang_timeout_ns};
 use crate::machine::StateMachine;
 use crate::wire::compat;
 use crate::wire::peer::{PeerMessage, Refusal, ViewStart};
@@ -173,6 +173,7 @@ impl<M: StateMachine> Replica<M> {
             PeerMessage::Nack { view, have, after, upto } => {
                 self.on_missing(from, view, have, Missing::Gap { after, upto })
             }
+            PeerMessage::Backlog { view, limit, delay_ns } => self.on_backlog(from, view, limit, delay_ns),
             PeerMessage::Stable { op, .. } if from_leader => self.on_stable(op),
             PeerMessage::Fingerprint { op, fingerprint, oldest } if from_leader => {
                 self.on_fingerprint(from, op, fingerprint, oldest)
@@ -209,7 +210,7 @@ impl<M: StateMachine> Replica<M> {
                 self.on_catching_up(from);
             }
             PeerMessage::GetSnapshot { op, offset } if role != Role::Recovering => {
-                self.donor.on_get_snapshot(ctx, state, &self.peers, &self.service, from, (op, offset));
+                self.donor.on_get_snapshot(ctx, state, &self.peers, &mut self.executor, from, (op, offset));
                 self.on_catching_up(from);
             }
             PeerMessage::NewState { view, last, .. } if from_leader && ctx.planted(Plant::P5) => {
@@ -221,6 +222,8 @@ impl<M: StateMachine> Replica<M> {
                 let entry = LogEntry { view: ordered_in, first, last, payload: ctx.payloads.copy(&payload) };
                 self.feed_fetch(from, view, |fetch, ctx, _| fetch.on_batch(ctx, entry));
             }
+            // A snapshot would not help a state machine that hangs.
+            PeerMessage::StateGone { .. } if from_leader && self.backlog.load(now).is_hung => ctx.ignore(),
             PeerMessage::StateGone { oldest, .. } if from_leader => {
                 self.follower.on_compacted(ctx, state, oldest)
             }
@@ -230,12 +233,30 @@ impl<M: StateMachine> Replica<M> {
             PeerMessage::SnapshotChunk { view, op, total_bytes, offset, bytes } => {
                 let chunk = Chunk { op, total_bytes, offset, bytes };
                 match from_leader {
-                    true => self.on_catch_up_chunk(&chunk),
-                    false => self
-                        .feed_fetch(from, view, |fetch, ctx, restorer| fetch.on_chunk(ctx, restorer, &chunk)),
+                    true => self.on_catch_up_chunk(Some(&chunk)),
+                    false => self.feed_fetch(from, view, |fetch, ctx, restorer| {
+                        fetch.on_chunk(ctx, restorer, Some(&chunk))
+                    }),
                 }
             }
             _ => ctx.ignore(),
+        }
+    }
+
+    /// Continues a download that waits for the state machine.
+    pub(super) fn poll_restore(&mut self) {
+        if self.follower.download().is_some_and(|download| download.waiting_since().is_some()) {
+            self.on_catch_up_chunk(None);
+        } else if let Some(fetch) = &self.fetch
+            && let Some(since) = fetch.download().and_then(Download::waiting_since)
+        {
+            // The other members wait for the next leader, but not for ever.
+            let is_awaited = self.state.role() == Role::ViewChange && self.state.is_own_view();
+            let may_wait = !is_awaited || self.ctx.is_within(since, hang_timeout_ns(&self.ctx.config));
+            let (donor, view) = fetch.source();
+            self.feed_fetch(donor, view, |fetch, ctx, restorer| {
+                fetch.on_chunk(ctx, restorer, None) && (may_wait || fetch.download().is_none())
+            });
         }
     }
 

@@ -9,7 +9,7 @@
 //! | layer | modules | |
 //! |---|---|---|
 //! | protocol | `normal`, `view_change`, `recovery`, `roles`, `start`, `messages`, `admin` | methods of [`Replica`], which connect the components |
-//! | components | `read`, `transfer`, `membership`, `sessions`, `pipeline`, `time`, `pre_vote` | own their state and borrow the rest |
+//! | components | `executor`, `read`, `transfer`, `membership`, `sessions`, `pipeline`, `time`, `pre_vote` | own their state and borrow the rest |
 //! | peers | `peers` | one record per member, and the handshake |
 //! | state | `state`, `context` | view, role, log and commit number, with their invariants; the output queue |
 
@@ -30,6 +30,7 @@ mod action;
 mod admin;
 mod config;
 mod context;
+mod executor;
 mod membership;
 mod messages;
 mod news;
@@ -59,8 +60,10 @@ pub use crate::wire::log_report::{LogReport, LogState};
 pub use crate::wire::voters::Electorate;
 pub use action::{Action, BatchFlaw, Fatal, GateRole, Warning};
 pub use config::{CLIENT_SESSIONS_MAX, ReplicaConfig, ReplicaConfigError, WINDOW_OPS};
+pub use executor::MachineLoad;
+pub(crate) use executor::{Job, hang_timeout_ns};
 pub use membership::{Obstacle, VoteChange, Waits};
-pub use news::{About, Departure, News};
+pub use news::{About, Departure, MachineCall, News};
 pub use past::{Past, is_replacement};
 pub use read::Asked;
 pub use start::{Memory, StartError};
@@ -79,7 +82,8 @@ pub struct Replica<M> {
     state: State,
     peers: Peers,
     handshake: peers::Handshake,
-    service: service::Service<M>,
+    executor: executor::Executor<M>,
+    backlog: executor::Backlog,
     restorer: transfer::Restorer<M>,
 
     // A role change resets these (`Replica::enter`).
@@ -89,6 +93,7 @@ pub struct Replica<M> {
     recovery: recovery::Recovery,
     pipeline: pipeline::Pipeline,
     reads: read::Reads,
+    deferred: normal::Deferred,
     sessions: sessions::Sessions,
     membership: membership::Membership,
     time: time::ClusterTime,
@@ -123,12 +128,7 @@ impl<M: StateMachine> Replica<M> {
                     self.start_own_transfer();
                 }
             } else if self.state.is_follower() && !self.reads.quorum.is_idle() {
-                let Self { ctx, state, peers, service, .. } = self;
-                self.reads.quorum.advance(
-                    ctx,
-                    &read::Source { state, peers, service },
-                    self.time.extrapolated_ms(ctx.now),
-                );
+                self.advance_quorum_reads();
             }
             self.ctx.pop()
         })
@@ -146,9 +146,7 @@ impl<M: StateMachine> Replica<M> {
             Role::Stopped => return None,
             Role::Freezing => NEVER,
             Role::Forming => self.pre_vote.deadline().min(self.formation.deadline()),
-            Role::Leader => {
-                self.leader.deadline().min(self.reads.deadline()).min(self.peers.resend_deadline())
-            }
+            Role::Leader => self.leader.deadline().min(self.peers.resend_deadline()),
             Role::Follower => self
                 .follower
                 .deadline()
@@ -159,7 +157,8 @@ impl<M: StateMachine> Replica<M> {
         };
         let any_role =
             self.handshake.deadline().min(self.donor.deadline()).min(self.membership.deadline(&self.state));
-        Some(role.min(any_role)).filter(|deadline| *deadline != NEVER)
+        let machine = if self.has_own_reads() { self.ctx.now } else { self.backlog.deadline() };
+        Some(role.min(any_role).min(machine)).filter(|deadline| *deadline != NEVER)
     }
 
     /// Time has passed. Calling it early or often does no harm.
@@ -170,7 +169,13 @@ impl<M: StateMachine> Replica<M> {
         }
         self.handshake.tick(&mut self.ctx, &self.state, &self.peers);
         self.open_when_formed();
+        if self.has_own_reads() {
+            self.run_reads();
+            self.answer_reads(self.state.applied(), None);
+        }
+        self.poll_restore();
         let Self { ctx, state, peers, .. } = self;
+        self.backlog.tick(ctx, state, peers, self.executor.current_call());
         self.donor.tick(ctx, state, peers);
         self.membership.tick(ctx, state);
         peers.check_liveness(ctx, state, self.pre_vote.heard_at(), self.recovery.has_donor());
@@ -205,6 +210,10 @@ impl<M: StateMachine> Replica<M> {
             return;
         }
         state.check_invariants();
+        assert!(
+            self.ctx.lends_jobs || state.applied() == state.commit(),
+            "committed ops are applied at once"
+        );
         assert_eq!(self.intent.is_some(), state.role() == Role::Freezing, "a freeze has an intent");
         assert!(self.fetch.is_none() || !state.is_normal(), "a log is fetched behind a frozen gate");
         let is_idle = self.pipeline.is_idle() && !self.has_reads() && self.reads.lease.until() == 0;

@@ -137,6 +137,74 @@ pub enum News {
         /// The member.
         member: ReplicaId,
     },
+    /// Committed ops keep waiting for the state machine, as during a replay.
+    #[error(
+        "the state machine is behind: it has applied op {applied} of {commit}, and needs about {delay_ms} ms for the rest"
+    )]
+    Applying {
+        /// The last applied op.
+        applied: OpNumber,
+        /// The last committed op.
+        commit: OpNumber,
+        /// An estimate from the recent speed.
+        delay_ms: u64,
+    },
+    /// A state transfer waits for the state machine.
+    #[error("the state machine is restoring a snapshot, of which {} of {} MiB have arrived", bytes >> 20, of_bytes >> 20)]
+    Restoring {
+        /// What has arrived.
+        bytes: u64,
+        /// All of it.
+        of_bytes: u64,
+    },
+    /// One call has taken longer than a leader timeout.
+    #[error(
+        "the state machine is slow: one {call} call has been running for {ms} ms, and requests to this replica wait for it"
+    )]
+    SlowCall {
+        /// Its kind.
+        call: MachineCall,
+        /// The time so far.
+        ms: u64,
+    },
+    /// One call has taken so long that a leader steps down.
+    #[error(
+        "the state machine hangs: one {call} call has been running for {ms} ms. This replica leads only if no other can"
+    )]
+    HungCall {
+        /// Its kind.
+        call: MachineCall,
+        /// The time so far.
+        ms: u64,
+    },
+    /// This replica passes on a view that it could have led.
+    #[error("does not lead view {view}, because its state machine is far behind that of replica {member}")]
+    Declines {
+        /// The view.
+        view: View,
+        /// The next leader.
+        member: ReplicaId,
+    },
+}
+
+/// A kind of application code.
+#[derive(Copy, Clone, Debug, PartialEq, Eq, Hash, Error)]
+#[non_exhaustive]
+pub enum MachineCall {
+    /// A command.
+    #[error("apply")]
+    Apply,
+    /// A query, or a closure that reads the state.
+    #[error("read")]
+    Read,
+    /// Cloning the state, or freeing one that a snapshot replaced.
+    #[error("snapshot")]
+    Snapshot,
+}
+
+impl MachineCall {
+    /// All kinds, in the order of their declaration.
+    pub const ALL: [Self; 3] = [Self::Apply, Self::Read, Self::Snapshot];
 }
 
 /// What an event is about, apart from its words.
@@ -174,6 +242,8 @@ impl News {
                 | Self::AwaitsOperator { .. }
                 | Self::LossAccepted { .. }
                 | Self::Outdated { .. }
+                | Self::SlowCall { .. }
+                | Self::HungCall { .. }
         )
     }
 
@@ -188,7 +258,12 @@ impl News {
             Self::ResumesVoting { view: of, op: last } => (view, op) = (Some(of), Some(last)),
             Self::GivesUp { first } => op = Some(first),
             Self::LossAccepted { last_op } => op = Some(last_op),
+            Self::Applying { applied, .. } => op = Some(applied),
+            Self::Declines { view: own, member: next } => (view, member) = (Some(own), Some(next)),
             Self::Fetches { .. }
+            | Self::Restoring { .. }
+            | Self::SlowCall { .. }
+            | Self::HungCall { .. }
             | Self::Upgraded { .. }
             | Self::AwaitsLogs { .. }
             | Self::AwaitsOperator { .. } => {}

@@ -33,13 +33,22 @@ pub struct Pipeline {
     /// The last op of each uncommitted batch, and when it was sent.
     in_flight: VecDeque<(OpNumber, u64)>,
     stalled_since: u64,
+    unapplied_max: u64,
 }
 
 impl Pipeline {
     pub fn new(ctx: &Context) -> Self {
         let batcher = Batcher::new(ctx.config.batching, ctx.config.batch_bytes_max());
         let (backlog, in_flight) = Default::default();
-        Self { backlog, backlog_ops: 0, backlog_bytes: 0, batcher, in_flight, stalled_since: NEVER }
+        Self {
+            backlog,
+            backlog_ops: 0,
+            backlog_bytes: 0,
+            batcher,
+            in_flight,
+            stalled_since: NEVER,
+            unapplied_max: u64::MAX,
+        }
     }
 
     /// Since when ops have been in flight without any commit.
@@ -63,9 +72,15 @@ impl Pipeline {
         self.in_flight.len() >= ctx.config.pipeline_batches
     }
 
-    /// Queued ops and those in flight share one limit: the fast path's round slots (L1).
+    /// Queued ops and those that are not applied yet share one limit: the fast path's round slots (L1).
     pub fn has_room(&self, ctx: &Context, state: &State, ops: usize) -> bool {
-        state.last_op().0 - state.commit().0 + self.batcher.queued_ops() + ops as u64 <= ctx.config.window_ops
+        let unapplied = state.last_op().0 - state.applied().0 + self.batcher.queued_ops();
+        unapplied + ops as u64 <= ctx.config.window_ops && unapplied < self.unapplied_max
+    }
+
+    /// Narrows the window for a slow state machine.
+    pub fn limit_unapplied(&mut self, ops: u64) {
+        self.unapplied_max = ops;
     }
 
     /// Queues a write. Writes that find the window full wait in order of arrival, so that small ones cannot starve large ones.

@@ -92,12 +92,19 @@ plants! {
     T1, "L15", "a new leader stamps writes with the time of the last batch, however old";
     T2, "L17", "only client traffic reclaims expired keys";
     V3, "M9", "in a story only: a voter is removed for good without being demoted first";
+    J1, "L18", "with a slow state machine only: the leader announces commits that it has not applied";
+    J2, "L18", "with a slow state machine only: a lease starts before the inherited ops are applied";
 }
 
 impl Plant {
     /// Whether it takes faults that last longer than those of a seed, or that no seed draws.
     pub fn needs_story(self) -> bool {
         matches!(self, Self::S1 | Self::S2 | Self::S3 | Self::S4 | Self::S5 | Self::V1 | Self::V2 | Self::V3)
+    }
+
+    /// Whether it takes a state machine that lags behind the commits, which no seed draws.
+    pub fn needs_slow_machine(self) -> bool {
+        matches!(self, Self::J1 | Self::J2)
     }
 
     /// Whether it is in the model of the kernel's side or in how that outlives its process, and not in what ships:

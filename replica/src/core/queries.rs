@@ -11,7 +11,7 @@ use super::service::Service;
 use super::stages::Stages;
 use super::status::{RoleName, Status, Transfer};
 use super::tally::Tally;
-use super::{Electorate, Replica, ReplicaConfig, Role};
+use super::{Electorate, MachineLoad, Replica, ReplicaConfig, Role};
 use crate::machine::StateMachine;
 use crate::wire::message::PEER_MESSAGE_ROOM;
 use crate::wire::place::Places;
@@ -90,8 +90,25 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// The replicated state.
+    ///
+    /// # Panics
+    /// While a driver runs a job of the state machine.
     pub fn service(&self) -> &Service<M> {
-        &self.service
+        self.executor.service().expect("no job is running")
+    }
+
+    /// Whether a driver runs a job of the state machine.
+    pub fn is_job_running(&self) -> bool {
+        self.executor.is_running()
+    }
+
+    /// The cluster time of the last applied op.
+    pub(crate) fn applied_time_ms(&self) -> u64 {
+        self.executor.clock_ms()
+    }
+
+    pub(crate) fn machine_load(&self) -> MachineLoad {
+        self.backlog.load(self.ctx.now)
     }
 
     pub(crate) fn is_state_loaded(&self) -> bool {
@@ -190,7 +207,7 @@ impl<M: StateMachine> Replica<M> {
 
     /// The replica's state in numbers.
     pub fn status(&self) -> Status {
-        let voters = self.state.voters();
+        let (voters, summary) = (self.state.voters(), self.executor.summary());
         Status {
             id: self.ctx.config.me,
             view: self.view(),
@@ -202,14 +219,14 @@ impl<M: StateMachine> Replica<M> {
             last_op: self.log().last_op(),
             commit: self.commit(),
             applied: self.applied(),
-            digest: self.service.digest(),
+            digest: summary.digest,
             log_first_op: self.log().first_op(),
             log_bytes: self.log().payload_bytes() as u64,
-            keys: self.service.keys() as u64,
-            state_bytes: self.service.state_bytes(),
+            keys: summary.keys,
+            state_bytes: summary.state_bytes,
             state_bytes_max: self.state_bytes_max(),
             refused_writes: self.quota.refused_writes,
-            client_sessions: self.service.client_sessions() as u64,
+            client_sessions: summary.client_sessions,
             diverged: self.diverged,
             transfer: self.transfer(),
             counters: self.ctx.counters,

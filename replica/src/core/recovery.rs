@@ -271,7 +271,7 @@ impl<M: StateMachine> Replica<M> {
     pub(crate) fn last_op_time_ms(&self) -> u64 {
         let batch =
             self.state.log().get(self.state.last_op()).and_then(|entry| batch::open(&entry.payload).ok());
-        batch.map_or(self.service.clock_ms(), |(time_ms, _)| time_ms)
+        batch.map_or(self.executor.clock_ms(), |(time_ms, _)| time_ms)
     }
 
     pub(crate) fn fenced(&self) -> ReplicaSet {

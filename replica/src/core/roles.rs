@@ -61,7 +61,7 @@ impl<M: StateMachine> Replica<M> {
         self.peers.reset_activity(ctx, state);
         (self.leader, self.follower, self.pipeline) =
             (Leader::new(ctx, state), Follower::new(ctx), Pipeline::new(ctx));
-        (self.reads, self.fetch, self.recovery, self.formation) = Default::default();
+        (self.reads, self.deferred, self.fetch, self.recovery, self.formation) = Default::default();
         self.sessions.reset();
         self.time.reset();
         self.membership.reset(ctx.now);
@@ -244,9 +244,10 @@ impl<M: StateMachine> Replica<M> {
     }
 
     fn replace_service(&mut self, op: OpNumber, service: Service<M>) {
-        (self.service, self.diverged, self.bad_snapshots) = (service, None, 0);
+        (self.diverged, self.bad_snapshots) = (None, 0);
         self.state.restore(op);
-        self.adopt_applied_membership();
+        self.executor.replace(&self.ctx, &self.state, service);
+        self.adopt_membership();
     }
 
     /// Streams incoming snapshots to a storage, so that [`Action::InstallLog`] need not carry their bytes.
@@ -257,13 +258,17 @@ impl<M: StateMachine> Replica<M> {
     /// Like [`Self::restore`] for a fetched snapshot. Returns what the storage has to install, or `None` if the snapshot is unusable.
     pub(super) fn restore_fetched(&mut self, snapshot: IncomingSnapshot) -> Option<(OpNumber, Bytes)> {
         let op = snapshot.op();
-        let reason = match (op > self.state.applied()).then(|| snapshot.finish()) {
+        if self.executor.is_running() && !self.restorer.is_concurrent {
+            // The two machines may share state.
+            return None;
+        }
+        let reason = match (op > self.state.commit()).then(|| snapshot.finish()) {
             Some(Ok((service, bytes))) => {
                 self.replace_service(op, service);
                 return Some((op, bytes));
             }
             Some(Err(reason)) => reason,
-            None => format!("it ends at op {op}, which is already applied"),
+            None => format!("it ends at op {op}, which is already committed"),
         };
         self.ctx.counters.snapshots_refused += 1;
         self.bad_snapshots += 1;

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use electrode::types::{OpNumber, ReplicaSet, View};
 use thiserror::Error;
 
+use super::executor::Executor;
 use super::log::{LogEntry, NotContiguous};
 use super::normal::{Follower, Leader};
 use super::peers::{Handshake, Peer};
@@ -115,7 +116,9 @@ impl<M: StateMachine> Replica<M> {
         let mut replica = Self {
             peers: Peers::new(&ctx, views.is_none()),
             handshake: Handshake::new(&ctx, views.is_some()),
-            service: Service::of(machine, ctx.config.client_sessions_max),
+            executor: Executor::new(Service::of(machine, ctx.config.client_sessions_max)),
+            backlog: Default::default(),
+            deferred: Default::default(),
             leader: Leader::new(&ctx, &state),
             follower: Follower::new(&ctx),
             pipeline: Pipeline::new(&ctx),

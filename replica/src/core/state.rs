@@ -10,7 +10,7 @@ use super::config::ReplicaConfig;
 use super::context::Context;
 use super::log::{Log, LogEntry, NotContiguous};
 use super::past::Past;
-use super::plant::Plants;
+use super::plant::{Plant, Plants};
 use crate::wire::compat::{self, leader_of};
 use crate::wire::info::Version;
 use crate::wire::place::Place;
@@ -47,8 +47,8 @@ pub struct State {
     durable: Option<OpNumber>,
     /// Local reads wait for this op. `None` from a restart until the replica joins a view.
     load_target: Option<OpNumber>,
-    /// The last voter change that the state machine's state includes.
-    applied_voters: Option<Electorate>,
+    /// The last committed voter change.
+    committed_voters: Option<Electorate>,
     /// The latest voter change that a peer has applied.
     reported_voters: Option<Electorate>,
     past: Past,
@@ -72,7 +72,7 @@ impl State {
             applied: OpNumber(0),
             durable: config.durable.then_some(OpNumber(0)),
             load_target: views.is_none().then_some(OpNumber(0)),
-            applied_voters: None,
+            committed_voters: None,
             reported_voters: None,
             past: config.past.clone(),
         }
@@ -170,7 +170,7 @@ impl State {
 
     #[inline]
     pub fn mark_applied(&mut self, op: OpNumber) {
-        self.require(op == self.applied.next() && op <= self.commit, "committed ops are applied in order");
+        self.require((self.applied..=self.commit).contains(&op), "committed ops are applied in order");
         self.applied = op;
     }
 
@@ -191,15 +191,17 @@ impl State {
         ctx.push(Action::SavePast(self.past.clone()));
     }
 
-    /// Also stores the voters, for an incarnation that has no log.
-    pub fn set_applied_voters(&mut self, ctx: &mut Context, applied: Option<Electorate>) {
-        if std::mem::replace(&mut self.applied_voters, applied) != applied
-            && let Some(applied) = applied
-            && self.past.electorate().is_none_or(|stored| stored.since < applied.since)
+    /// Takes the voters from the committed log or the `applied` state. Also stores them, for an incarnation that has no log.
+    pub fn set_committed_voters(&mut self, ctx: &mut Context, applied: Option<Electorate>) {
+        let known = [self.committed_voters, self.log.electorate_at(self.commit), applied];
+        let latest = known.into_iter().flatten().max_by_key(|voters| voters.since);
+        if std::mem::replace(&mut self.committed_voters, latest) != latest
+            && let Some(latest) = latest
+            && self.past.electorate().is_none_or(|stored| stored.since < latest.since)
         {
-            self.update_past(ctx, |past| past.set_voters(applied));
+            self.update_past(ctx, |past| past.set_voters(latest));
             if let Some(voter) =
-                applied.voters().difference(ReplicaSet::all(ctx.config.everybody())).iter().next()
+                latest.voters().difference(ReplicaSet::all(ctx.config.everybody())).iter().next()
             {
                 ctx.warn(Warning::UnknownVoter(voter));
             }
@@ -236,7 +238,6 @@ impl State {
     pub fn check_invariants(&self) {
         self.require(self.last_normal_view <= self.view, "the last normal view is not in the future");
         self.require(self.commit <= self.last_op(), "the log holds the committed ops");
-        self.require(self.applied == self.commit, "committed ops are applied at once");
         self.require(self.log.first_op() <= self.applied.next(), "only applied ops are compacted");
         self.require(self.stored_op() <= self.last_op(), "only logged ops are stored");
         let mut tail = self.log.entries_from(self.commit.next());
@@ -311,6 +312,11 @@ impl State {
         self.commit
     }
 
+    /// The commit number that a leader sends. No follower may serve a write that the leader's reads would miss (L18).
+    pub fn announced_commit(&self, ctx: &Context) -> OpNumber {
+        if ctx.planted(Plant::J1) { self.commit } else { self.applied }
+    }
+
     pub fn applied(&self) -> OpNumber {
         self.applied
     }
@@ -335,13 +341,13 @@ impl State {
         compat::version_of(self.view)
     }
 
-    pub fn applied_voters(&self) -> Electorate {
-        self.applied_voters.unwrap_or_else(|| Electorate::founders(self.founders))
+    pub fn committed_voters(&self) -> Electorate {
+        self.committed_voters.unwrap_or_else(|| Electorate::founders(self.founders))
     }
 
     /// Whose acknowledgements count for `op`. A change counts as soon as it is in the log, committed or not (M1).
     pub fn voters_at(&self, op: OpNumber) -> Electorate {
-        self.log.electorate_at(op).unwrap_or_else(|| self.applied_voters())
+        self.log.electorate_at(op).unwrap_or_else(|| self.committed_voters())
     }
 
     /// The current voters. A replica without a log relies on its stored metadata and on its peers.
@@ -385,6 +391,11 @@ impl State {
                 && (!compat::version_of(*view).has_dynamic_voters() || self.voters().has(leader))
         };
         views.find(is_suitable).unwrap_or(least)
+    }
+
+    /// Enough of the following views to include one for each other member.
+    pub fn later_views(&self) -> impl Iterator<Item = View> {
+        (1..MEMBERS_MAX as u64).map(|ahead| View(self.view.0 + ahead))
     }
 
     pub fn next_view(&self) -> View {

@@ -12,9 +12,10 @@ use std::ops::Range;
 
 use electrode::types::{OpNumber, ReplicaId, View};
 
+use super::executor::BACKLOG_OPS_MAX;
 use super::plant::Plant;
 use super::transfer::Fetch;
-use super::{Context, Departure, Electorate, Intent, NEVER, Replica, Role, State};
+use super::{Context, Departure, Electorate, Intent, NEVER, News, Replica, Role, State};
 use crate::machine::StateMachine;
 use crate::wire::compat;
 use crate::wire::peer::{PeerMessage, ViewStart, Vote};
@@ -42,6 +43,8 @@ pub struct Election {
     timeout_at: u64,
     /// View changes since the last commit.
     attempts: u32,
+    /// Since the last commit, this replica has passed a view on because it was behind.
+    has_declined: bool,
     /// Limits the rate of AskStartView, in every role.
     ask_start_at: u64,
 }
@@ -52,7 +55,7 @@ impl Election {
     }
 
     pub fn reset_backoff(&mut self) {
-        self.attempts = 0;
+        (self.attempts, self.has_declined) = (0, false);
     }
 
     pub fn has_vote(&self) -> bool {
@@ -181,6 +184,7 @@ impl<M: StateMachine> Replica<M> {
             vote_at: if grant.has_expired(ctx) { NEVER } else { grant.until() },
             timeout_at: since + (ctx.config.view_change_timeout_ns << election.attempts.min(3)),
             attempts: election.attempts.saturating_add(1),
+            has_declined: election.has_declined,
             ask_start_at: election.ask_start_at,
         };
     }
@@ -300,8 +304,31 @@ impl<M: StateMachine> Replica<M> {
             // A member with an old log took this replica for a voter.
             return self.start_view_change(self.state.next_view());
         }
+        if let Some(view) = self.view_of_better_leader(voters, commit) {
+            self.election.has_declined = true;
+            self.ctx.report(News::Declines { view: self.state.view(), member: self.state.leader_of(view) });
+            return self.start_view_change(view);
+        }
         let Vote { last_normal_view: origin, last_op, .. } = best;
         self.fetch_log(donor, ViewStart { origin, length: last_op, last_op, commit: commit.min(last_op) });
+    }
+
+    /// If this replica is far behind `commit`: the next view whose leader has voted and could serve much sooner.
+    fn view_of_better_leader(&self, voters: Electorate, commit: OpNumber) -> Option<View> {
+        let Self { ctx, state, .. } = self;
+        let (delay_ns, lag) = (self.apply_delay_ns(commit), commit.0 - state.applied().0);
+        if self.election.has_declined || (delay_ns <= ctx.config.leader_timeout_ns && lag <= BACKLOG_OPS_MAX)
+        {
+            return None;
+        }
+        state.later_views().find(|view| {
+            let (member, is_current) =
+                (state.leader_of(*view), |vote: Vote| commit.0 - vote.commit.0 <= lag / 2);
+            member != ctx.config.me
+                && voters.has(member)
+                && self.peers[member].activity.vote.is_some_and(|(vote, _)| is_current(vote))
+                && self.peers[member].apply_delay_ns(ctx) <= delay_ns / 2
+        })
     }
 
     /// The next leader has its quorum and is fetching the log. It times out by itself if that stalls.

@@ -164,8 +164,8 @@ impl<N> Builder<N> {
         Self { endpoint: Some(Box::new(change)), ..self }
     }
 
-    /// Sets a callback for log messages; the node itself prints nothing. It runs on the node's thread, so it
-    /// must not block or wait for the node.
+    /// Sets a callback for log messages; the node itself prints nothing. It runs on a thread of its own, so it
+    /// may block, use the node or panic. Beyond 1,024 waiting messages, the node drops and counts them.
     #[doc(alias = "events", alias = "logging")]
     #[must_use]
     pub fn notices(self, hear: impl FnMut(Notice<'_>) + Send + 'static) -> Self {
@@ -184,7 +184,7 @@ impl<N> Builder<N> {
         Self { node: NodeOptions { config_file: Some(path.into()), ..self.node }, ..self }
     }
 
-    /// Calls `hook` on the node's thread after each reload, even a failed one, with the settings in effect.
+    /// Calls `hook` on a thread of its own after each reload, even a failed one, with the settings in effect.
     /// It may return a warning for the report, for example about a file of the application.
     #[must_use]
     pub fn on_reload(self, hook: impl FnMut(&Group) -> Option<String> + Send + 'static) -> Self {

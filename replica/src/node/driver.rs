@@ -18,16 +18,19 @@ mod read_cache;
 mod recovery;
 mod reload;
 mod run;
+#[cfg(feature = "simulation")]
+mod slow_machine;
+mod standby;
 mod tick;
 mod timer;
 mod votes;
+mod work;
 
 use std::net::SocketAddr;
 use std::os::fd::AsFd;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use electrode::courtesy::Courtesy;
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet};
 use electrode::{Endpoint, Patience};
 
@@ -44,6 +47,7 @@ use self::read_cache::ReadCache;
 use self::reload::Reloader;
 use self::tick::{FollowerLoad, until_turn};
 use self::timer::StepTimer;
+use self::work::{Host, Tasks, run_work, work_and_send};
 use super::local::LocalTransport;
 use crate::client::calls::Calls;
 use crate::client::session;
@@ -108,6 +112,9 @@ pub struct Driver<M> {
     diagnostics: Diagnostics,
     read_cache: ReadCache,
     timer: StepTimer,
+    tasks: Tasks,
+    #[cfg(feature = "simulation")]
+    running: slow_machine::Running<M>,
     /// Somebody in this process looks at the member now and then.
     monitor: Monitor,
     pub(super) reloader: Reloader,
@@ -154,6 +161,9 @@ impl<M: StateMachine> Driver<M> {
             diagnostics: Diagnostics::default(),
             read_cache: ReadCache::default(),
             timer: StepTimer::default(),
+            tasks: Tasks::default(),
+            #[cfg(feature = "simulation")]
+            running: None,
             monitor: Monitor::default(),
             reloader: Reloader::default(),
             leaving: Arc::default(),
@@ -195,9 +205,9 @@ impl<M: StateMachine> Driver<M> {
         Ok(self.open_local(0, busy_poll)?.transport.clone())
     }
 
-    /// Closes everything but the local transport.
-    pub(super) fn into_local(self) -> Option<Local> {
-        self.inbox.local
+    /// Closes everything but what local callers wait for.
+    pub(super) fn into_callers(self) -> (Option<Local>, Tasks) {
+        (self.inbox.local, self.tasks)
     }
 
     /// Whoever decides when this process ends tells the others through this.
@@ -208,6 +218,11 @@ impl<M: StateMachine> Driver<M> {
     /// One round of all that there is to do. How long to sleep then, and what to be woken for; `None`: not at all.
     #[inline(never)] // Lets crates share one instance.
     pub fn step(&mut self) -> Result<Option<(Duration, Patience)>, DriverError> {
+        step(self)
+    }
+
+    /// Takes the inputs of a step. Returns the number of events, or `None` if the disk is still full.
+    fn take_inputs(&mut self) -> Result<Option<usize>, DriverError> {
         if self.saving.next.is_some() {
             self.act()?;
             if self.saving.next.is_some() {
@@ -215,7 +230,7 @@ impl<M: StateMachine> Driver<M> {
                 return Ok(None);
             }
         }
-        let mut events = self.poll()?;
+        let events = self.poll()?;
         self.tick();
         self.poll_local();
         self.grant_wishes()?;
@@ -226,32 +241,16 @@ impl<M: StateMachine> Driver<M> {
             self.timer.start_ns,
         )?;
         self.pacer.poll(&mut self.endpoint, &mut self.replica, &mut self.inbox.events);
-        self.act()?;
-        self.send()?;
-        if self.kernel_log.is_some() {
-            // This thread writes the log: here it does so while the others' answers are on their way.
-            self.poll_storage(self.endpoint.now_ns())?;
-        }
-        if self.has_acted() && self.endpoint.has_quorum() {
-            // More requests would only make it wait, and its clients' next ones may share their batch.
-            events += self.answer_at_once()?;
-        }
-        if self.plants.has(Plant::P23) {
-            self.read_cache.update(&mut self.endpoint, &mut self.replica, self.timer.start_ns);
-        }
-        self.answer_status()?;
-        self.answer_monitor()?;
-        Ok(self.end_step(events))
+        Ok(Some(events))
     }
 
     /// The part of a step that local requests need. They are sent, and answered if the kernel has counted their quorum by then.
     fn local_step(&mut self) -> Result<Option<(Duration, Patience)>, DriverError> {
         self.begin_step();
         self.poll_local();
-        self.act()?;
-        self.send()?;
+        work_and_send(self)?;
         let waits = self.endpoint.rounds_in_flight() > 0 || self.replica.is_storing();
-        let events = if self.has_acted() && waits { self.answer_at_once()? } else { 0 };
+        let events = if self.has_acted() && waits { answer_at_once(self)? } else { 0 };
         Ok(self.end_step(events).filter(|_| self.has_acted()))
     }
 
@@ -327,19 +326,28 @@ impl<M: StateMachine> Driver<M> {
     }
 
     fn begin_step(&mut self) -> u64 {
-        self.inbox.local.iter_mut().for_each(Local::begin_step);
         self.timer.start_ns = self.endpoint.now_ns();
-        self.replica.set_wall_clock(self.endpoint.unix_ms());
+        self.read_clocks();
         self.timer.start_ns
     }
 
-    fn end_step(&mut self, events: usize) -> Option<(Duration, Patience)> {
+    fn read_clocks(&mut self) {
+        self.inbox.local.iter_mut().for_each(Local::begin_step);
+        self.replica.set_wall_clock(self.endpoint.unix_ms());
+    }
+
+    /// Updates the status and wakes the local clients that have responses.
+    fn publish(&mut self) {
         if let Some(local) = &mut self.inbox.local {
             // A caller that has its response must not see an older status.
             local.status.iter_mut().for_each(|status| status.publish(&self.replica));
             local.flush();
         }
-        self.sleep(events)
+    }
+
+    fn end_step(&mut self, events: usize) -> Option<(Duration, Patience)> {
+        self.publish();
+        self.sleep(events).filter(|_| !self.has_work())
     }
 
     fn poll(&mut self) -> Result<usize, DriverError> {
@@ -368,14 +376,8 @@ impl<M: StateMachine> Driver<M> {
     /// Hands the replica what the kernel has done, and so many datagrams at most.
     fn take_events(&mut self, now: u64, datagrams: usize) -> Result<usize, DriverError> {
         let Self { endpoint, replica, inbox, storage, .. } = self;
-        let kernel_acks = endpoint.logs_in_kernel() && (!replica.config().durable || endpoint.keeps_log());
-        let mut courtesy = (kernel_acks && !replica.is_leading()).then(Courtesy::default);
         let mut sink = EventSink { replica, storage: &mut **storage, inbox, now, kept: Ok(()) };
-        let polled = endpoint.elec_poll_message(datagrams, &mut |event| match &mut courtesy {
-            Some(courtesy) => sink.take_in_steps(&event, || courtesy.after_step()),
-            None => sink.take(&event),
-        });
-        self.offers += courtesy.map_or(0, |courtesy| courtesy.offers());
+        let polled = endpoint.elec_poll_message(datagrams, &mut |event| sink.take(&event));
         sink.kept?;
         while let Some(gap) = self.endpoint.take_later_gap() {
             self.replica.report_gap(gap);
@@ -431,17 +433,6 @@ impl<M: StateMachine> Driver<M> {
         self.act()
     }
 
-    /// Answers what has its quorum by now, without a look at the socket. How many events that were.
-    fn answer_at_once(&mut self) -> Result<usize, DriverError> {
-        self.timer.start_ns = self.endpoint.now_ns();
-        self.poll_storage(self.timer.start_ns)?;
-        let events = self.take_events(self.timer.start_ns, 0)?;
-        self.read();
-        self.act()?;
-        self.send()?;
-        Ok(events)
-    }
-
     fn sleep(&mut self, events: usize) -> Option<(Duration, Patience)> {
         let now = self.endpoint.now_ns();
         let until_deadline = self
@@ -475,6 +466,42 @@ impl<M: StateMachine> Driver<M> {
             retry_at.map_or(timeout, |at| timeout.min(at.saturating_duration_since(Instant::now())));
         (!timeout.is_zero()).then_some((timeout, patience))
     }
+}
+
+/// [`Driver::step`]. Another thread may take steps while `host` runs application code.
+fn step<M: StateMachine, H: Host<M>>(host: &mut H) -> Result<Option<(Duration, Patience)>, H::Error> {
+    let Some(mut events) = host.driver().take_inputs()? else {
+        // Local reads need no disk.
+        return run_work(host).map(|_| None);
+    };
+    work_and_send(host)?;
+    let driver = host.driver();
+    if driver.kernel_log.is_some() {
+        // This thread writes the log, while the acks are on their way.
+        driver.poll_storage(driver.endpoint.now_ns())?;
+    }
+    if driver.has_acted() && driver.endpoint.has_quorum() {
+        // More requests would only delay these replies, and the next requests of their clients may share a batch.
+        events += answer_at_once(host)?;
+    }
+    let driver = host.driver();
+    if driver.plants.has(Plant::P23) {
+        driver.read_cache.update(&mut driver.endpoint, &mut driver.replica, driver.timer.start_ns);
+    }
+    driver.answer_status()?;
+    driver.answer_monitor()?;
+    Ok(driver.end_step(events))
+}
+
+/// Answers what has its quorum by now, without polling the socket. Returns the number of events.
+fn answer_at_once<M: StateMachine, H: Host<M>>(host: &mut H) -> Result<usize, H::Error> {
+    let driver = host.driver();
+    driver.timer.start_ns = driver.endpoint.now_ns();
+    driver.poll_storage(driver.timer.start_ns)?;
+    let events = driver.take_events(driver.timer.start_ns, 0)?;
+    driver.read();
+    work_and_send(host)?;
+    Ok(events)
 }
 
 /// Sends to a member. What is too long, made so by a faulty leader, is lost: who misses it is no reason to stop.

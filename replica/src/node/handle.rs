@@ -10,6 +10,7 @@ use std::time::Duration;
 use electrode::Choice;
 
 use super::admin::Admin;
+use super::app_thread::forward_notices;
 use super::builder::Builder;
 use super::driver::{Hints, Notice, Operator};
 use super::local::LocalTransport;
@@ -22,7 +23,7 @@ use super::thread::{self, Command};
 use super::vitals::Monitor;
 use crate::app::{App, Typed};
 use crate::client::calls::Calls;
-use crate::client::queue::{Queue, join, lock};
+use crate::client::queue::{join, lock};
 use crate::client::{Call, Reason, Ticket, WriteError, session, verbs};
 use crate::config::group::Group;
 use crate::machine::{Maker, StateMachine, Verb};
@@ -274,9 +275,12 @@ impl RawNode {
         }
         let mut driver = opened.into_driver(machines)?;
         driver.set_hints(options.hints);
+        let mut notice_thread = None;
         if let Some(mut notices) = options.notices {
             warnings.iter().for_each(|warning| notices(Notice::Warning(warning)));
-            driver.tell(notices);
+            let (send, thread) = forward_notices(notices).map_err(OpenError::Thread)?;
+            driver.tell(send);
+            notice_thread = Some(thread);
         }
 
         // The endpoint authenticates the packets of the node's own sessions, so they do without the client key.
@@ -299,11 +303,12 @@ impl RawNode {
         driver.show(monitor);
         driver.leaves_as(Arc::clone(&admin.leaving));
         driver.follow_settings(SettingsSource::of(options.config_file, group));
-        driver.reloader.hook = options.on_reload;
+        driver.reloader.hook = options.on_reload.map(|hook| Arc::new(Mutex::new(hook)));
 
-        let thread = std::thread::Builder::new().name(format!("electrode-node-{id}"));
-        let thread =
-            thread.spawn(move || thread::run(driver, received, &status)).map_err(OpenError::Thread)?;
+        let thread = std::thread::Builder::new().name(format!("standby-{id}"));
+        let thread = thread
+            .spawn(move || thread::run(driver, received, &status, notice_thread))
+            .map_err(OpenError::Thread)?;
         let thread = Mutex::new(Some(thread));
         Ok(Self(Arc::new(Inner { admin, watch, choice, local: (transport, clients), thread })))
     }
@@ -343,7 +348,11 @@ impl RawNode {
     /// group and applied its log.
     #[doc(alias = "stale_read")]
     pub fn read_local(&self, query: Vec<u8>) -> Call<Vec<u8>, Reason> {
-        self.0.admin.call(|reply| Command::ReadLocal(query, reply), Queue::stop_reason)
+        self.0.admin.read_state(move |state| {
+            let mut response = Vec::new();
+            state.machine.read(&query, &mut response);
+            Ok(response)
+        })
     }
 
     /// Returns the node's current status.
@@ -371,7 +380,7 @@ impl RawNode {
     /// Shuts this member down, even if other handles exist, and waits until its resources are released.
     ///
     /// A leader first transfers leadership. That usually takes milliseconds, and at most as long as an
-    /// election. Dropping the last handle does not wait for the transfer.
+    /// election. Dropping the last handle does not wait for the transfer. If the state machine hangs, its thread is left behind.
     ///
     /// # Errors
     ///

@@ -1,10 +1,12 @@
 //! A member of the group: the core with its endpoint and its storage.
 
 mod admin;
+mod app_thread;
 mod builder;
 mod compat;
 pub mod driver;
 mod handle;
+mod inspect;
 mod key_source;
 pub mod local;
 mod memory;

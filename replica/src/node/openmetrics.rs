@@ -3,6 +3,7 @@
 use std::fmt::Display;
 
 use super::vitals::Vitals;
+use crate::core::MachineCall;
 use crate::core::stages::Times;
 use crate::core::status::{RoleName, Transfer};
 use crate::core::tally::Outcome;
@@ -24,6 +25,10 @@ impl Page {
 
     fn sample(&mut self, labels: &str, value: u64) {
         self.text += &format!("{}{labels} {value}.0\n", self.name);
+    }
+
+    fn seconds(&mut self, ns: u64) {
+        self.text += &format!("{} {:?}\n", self.name, ns as f64 / 1e9);
     }
 
     fn samples(&mut self, label: &str, samples: impl IntoIterator<Item = (impl Display, u64)>) {
@@ -62,7 +67,7 @@ fn outcome_label(outcome: Outcome) -> &'static str {
 impl Vitals {
     /// Renders the metrics as OpenMetrics text.
     pub fn to_openmetrics(&self) -> String {
-        let Self { status, stages, answers, lag_ops, silent } = self;
+        let Self { status, stages, answers, lag_ops, silent, machine } = self;
         let (mut page, replica, node) = (Page::default(), &status.replica, &status.node);
         page.gauge("leads", "1 if this replica is the leader", replica.role == RoleName::Leader);
         page.gauge("ready", "1 if this replica is the leader or is in contact with it", self.is_ready());
@@ -84,6 +89,20 @@ impl Vitals {
             page.gauge("transfer_bytes", "Bytes received in the current state transfer", bytes);
             page.gauge("transfer_of_bytes", "Total bytes of the current state transfer", of_bytes);
         }
+
+        page.gauge(
+            "machine_hung",
+            "1 if a call of the state machine has run for ten leader timeouts",
+            machine.is_hung,
+        );
+        page.family("counter", "machine_busy_seconds", "Time spent in the state machine")
+            .seconds(machine.busy_ns);
+        page.family(
+            "counter",
+            "machine_slow_calls",
+            "State machine calls that took longer than a leader timeout",
+        )
+        .samples("call", MachineCall::ALL.into_iter().zip(machine.slow_calls));
 
         page.family("counter", "requests", "Client requests by kind and outcome");
         for (verb, outcome, count) in answers.each() {

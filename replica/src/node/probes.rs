@@ -18,6 +18,8 @@ pub enum Health {
     Ready(Role),
     /// The node runs, but cannot serve requests.
     NotReady(Role),
+    /// One call of the state machine has been running for ten leader timeouts.
+    Hung,
     /// The node hangs or has stopped.
     Unresponsive,
 }
@@ -29,6 +31,7 @@ impl fmt::Display for Health {
             Self::Ready(_) => f.write_str("follower"),
             Self::NotReady(Role::Follower) => f.write_str("no contact with the leader"),
             Self::NotReady(role) => write!(f, "not active in a view: {role:?}"),
+            Self::Hung => f.write_str("the state machine hangs"),
             Self::Unresponsive => f.write_str("the replica's event loop does not respond"),
         }
     }
@@ -56,6 +59,7 @@ impl Probes {
     /// Checks liveness and readiness. Unlike [`Node::status`](crate::Node::status), this detects a node that hangs.
     pub fn health(&self, timeout: Duration) -> Health {
         match self.monitor.look(timeout) {
+            Some(vitals) if vitals.machine.is_hung => Health::Hung,
             Some(vitals) if vitals.is_ready() => Health::Ready(vitals.status.replica.role),
             Some(vitals) => Health::NotReady(vitals.status.replica.role),
             None => Health::Unresponsive,

@@ -4,10 +4,13 @@
 //! too large by then for a shared clone to be detected reliably.
 
 use std::io;
+use std::sync::mpsc::{Receiver, TryRecvError, channel};
+use std::task::Poll;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use crate::core::Replica;
+use super::driver::Driver;
+use crate::core::MachineCall;
 use crate::core::snapshot::InParts;
 use crate::machine::{Image, StateMachine, message_of};
 use crate::machine_id;
@@ -27,6 +30,7 @@ const HOLD_TIME: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(crate) enum SnapshotProbe {
     Waiting { until_op: u64 },
+    Cloning(Receiver<(Image, u64)>),
     Holding { image: Image, until_op: u64, deadline: Instant },
     Running(JoinHandle<Outcome>),
     Ended,
@@ -46,30 +50,45 @@ impl SnapshotProbe {
 
     /// Returns a warning when a trial has failed. No trial follows that one.
     #[inline]
-    pub fn poll<M: StateMachine>(&mut self, replica: &Replica<M>) -> Option<String> {
-        let applied = replica.applied().0;
+    pub fn poll<M: StateMachine>(&mut self, driver: &mut Driver<M>) -> Option<String> {
+        let applied = driver.replica().applied().0;
         let is_due = match self {
             Self::Waiting { until_op } => applied >= *until_op,
             Self::Holding { until_op, deadline, .. } => applied >= *until_op || Instant::now() >= *deadline,
             Self::Running(thread) => thread.is_finished(),
+            Self::Cloning(_) => true,
             Self::Ended => false,
         };
-        if is_due { self.advance(replica) } else { None }
+        if is_due { self.advance(driver) } else { None }
     }
 
     #[cold]
-    fn advance<M: StateMachine>(&mut self, replica: &Replica<M>) -> Option<String> {
-        let (applied, service) = (replica.applied().0, replica.service());
+    fn advance<M: StateMachine>(&mut self, driver: &mut Driver<M>) -> Option<String> {
+        let (applied, replica) = (driver.replica().applied().0, driver.replica());
         let later = Self::Waiting { until_op: applied + applied.min(INTERVAL_OPS_MAX) };
-        let is_skipped = service.state_bytes() > IMAGE_BYTES_MAX as u64
+        let is_skipped = replica.status().state_bytes > IMAGE_BYTES_MAX as u64
             || applied > EARLY_OPS && (replica.config().durable || replica.is_leading());
         *self = match std::mem::replace(self, Self::Ended) {
-            Self::Waiting { .. } if !machine_id::is_app(&service.machine().machine_id()) => Self::Ended,
             Self::Waiting { .. } if is_skipped => later,
-            Self::Waiting { .. } => Self::Holding {
-                image: service.machine().image(),
-                until_op: applied + HOLD_OPS,
-                deadline: Instant::now() + HOLD_TIME,
+            Self::Waiting { .. } => {
+                let (sender, image) = channel();
+                driver.add_task(
+                    Box::new(move |state| {
+                        if machine_id::is_app(&state.machine.machine_id()) {
+                            let _ = sender.send((state.machine.image(), state.applied));
+                        }
+                        Poll::Ready(())
+                    }),
+                    MachineCall::Snapshot,
+                );
+                Self::Cloning(image)
+            }
+            Self::Cloning(receiver) => match receiver.try_recv() {
+                Ok((image, op)) => {
+                    Self::Holding { image, until_op: op + HOLD_OPS, deadline: Instant::now() + HOLD_TIME }
+                }
+                Err(TryRecvError::Empty) => Self::Cloning(receiver),
+                Err(TryRecvError::Disconnected) => Self::Ended,
             },
             Self::Holding { image, .. } => thread::Builder::new()
                 .name("snapshot-probe".into())

@@ -5,6 +5,7 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
 use super::process::NodeStatus;
+use crate::core::MachineLoad;
 use crate::core::stages::Stages;
 use crate::core::tally::Tally;
 
@@ -21,12 +22,14 @@ pub struct Vitals {
     pub lag_ops: Vec<Option<u64>>,
     /// By member: whether it should have answered long ago.
     pub silent: Vec<bool>,
+    /// How busy the state machine is.
+    pub machine: MachineLoad,
 }
 
 impl Vitals {
     /// Whether it has a place in a group that works, as far as it can know.
     pub fn is_ready(&self) -> bool {
-        !self.status.node.cut_off
+        !self.status.node.cut_off && !self.machine.is_hung
     }
 }
 

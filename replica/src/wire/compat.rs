@@ -43,6 +43,9 @@ pub(crate) fn vote_message(view: View, vote: Vote, who: Electorate) -> PeerMessa
 /// From this version on, a leader understands Nack, and sends its log to a lagging follower without a request for each portion.
 pub(crate) const STREAMS_LOG: Version = Version::REMOVAL;
 
+/// From this version on, a member understands Backlog.
+pub(crate) const REPORTS_BACKLOG: Version = Version::REMOVAL;
+
 /// An older release shows itself only by what it leaves unanswered. Each handshake query is sent when the previous one was skipped, so
 /// only a long series of losses makes a newer release skip this many.
 pub(crate) const QUERIES_MAX: u8 = 8;

@@ -7,6 +7,7 @@
 //! | Refused | any, any | answers a Hello that cannot be accepted, and says why |
 //! | NeedPrepares | follower, leader | ops are missing, and none arrive |
 //! | Nack | follower, leader | ops are missing, and a later one has arrived |
+//! | Backlog | any, any | twice per heartbeat while the state machine stays busy, and once afterwards |
 //! | Stable | leader, followers | every member holds these ops: a log may forget them |
 //! | Suspect | follower, any | the leader is silent; a quorum of these starts a view change |
 //! | StartViewChange | any, any | "I left for this view" (VR section 4.2) |
@@ -293,6 +294,15 @@ pub enum PeerMessage {
         after: OpNumber,
         /// The last op of the gap.
         upto: OpNumber,
+    },
+    /// Committed ops wait for the sender's state machine.
+    Backlog {
+        /// The sender's view.
+        view: View,
+        /// A follower accepts no batch that starts after this op.
+        limit: Option<OpNumber>,
+        /// The estimated time to apply them.
+        delay_ns: u64,
     },
 }
 

@@ -1,9 +1,12 @@
-//! `read_local` after a restart.
+//! Reads of the local state.
 
+use std::pin::pin;
+use std::sync::Arc;
+use std::task::{Context, Waker};
 use std::time::Instant;
 
 use electrode_replica::node::config::Durability;
-use electrode_replica::{Group, Node};
+use electrode_replica::{Group, Node, Reason};
 
 use super::{PATIENCE, Visits, wait_until};
 
@@ -50,4 +53,34 @@ fn a_restarted_member_answers_only_once_its_state_is_loaded() {
             assert_eq!([&alone, &other].map(first_answer), [WRITES; 2]);
         }
     }
+}
+
+#[test]
+fn closures_read_the_local_state_and_wait_for_it() {
+    let nodes = super::start::<Visits>(&Group::loopback(3).unwrap());
+    let waiter = nodes[2].wait_until(|visits| visits.0.get("home").copied().filter(|count| *count == WRITES));
+    let waiter = std::thread::spawn(move || waiter.wait());
+    for count in 1..=WRITES {
+        nodes[0].write("home".into()).wait().unwrap();
+        let op = nodes.iter().map(|node| node.wait_applied(0).wait().unwrap()).max().unwrap();
+        assert!(nodes[1].wait_applied(op).wait().unwrap() >= op);
+        assert!(nodes[1].status().applied >= op);
+        assert_eq!(nodes[1].inspect(|visits| visits.0["home"]).wait(), Ok(count));
+    }
+    assert_eq!(waiter.join().unwrap(), Ok(WRITES));
+    assert_eq!(nodes[1].inspect(|visits| visits.0["missing"]).wait(), Err(Reason::Refused));
+    assert_eq!(nodes[1].read_local("home".into()).wait(), Ok(WRITES), "the node survives the panic");
+}
+
+#[test]
+fn cancelled_waits_do_not_pile_up_on_an_idle_node() {
+    let (node, held) =
+        (Node::<Visits>::builder(Group::loopback(1).unwrap(), 0).start().unwrap(), Arc::new(()));
+    for _ in 0..100 {
+        let held = Arc::clone(&held);
+        let wait = pin!(node.wait_until(move |visits| visits.0.get("never").map(|_| Arc::clone(&held))));
+        assert!(wait.poll(&mut Context::from_waker(Waker::noop())).is_pending());
+        node.inspect(|_| ()).wait().unwrap();
+    }
+    assert!(Arc::strong_count(&held) < 10);
 }

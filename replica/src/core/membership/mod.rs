@@ -119,7 +119,7 @@ impl Planner<'_> {
             self.require_not_removed(member)?;
         }
         let current = self.state.voters();
-        let is_pending = current.since > self.state.commit();
+        let is_pending = current.since > self.state.applied();
         if current.has(member) == votes {
             return wait_if(is_pending, Waits::Commit).and(report(VoteChange::Done));
         }
@@ -187,7 +187,7 @@ impl Planner<'_> {
         };
         refuse_if(self.state.version() < Version::REMOVAL, Obstacle::OldVersion(self.state.version().0))?;
         let voters = self.state.voters();
-        if (voters.has(member) || voters.since > self.state.commit()) && !self.ctx.planted(Plant::V3) {
+        if (voters.has(member) || voters.since > self.state.applied()) && !self.ctx.planted(Plant::V3) {
             return self.set_vote(member, false);
         }
         if self.ctx.removed.contains(member) {
@@ -221,7 +221,7 @@ impl Planner<'_> {
     /// An address change in flight may be a removal.
     fn require_not_removed(&self, member: ReplicaId) -> Plan<()> {
         refuse_if(self.ctx.removed.contains(member), Obstacle::Removed(member))?;
-        wait_if(self.membership.last_move > (self.state.view(), self.state.commit()), Waits::Commit)
+        wait_if(self.membership.last_move > (self.state.view(), self.state.applied()), Waits::Commit)
     }
 
     fn order_address(&mut self, place: Place) -> Plan {
@@ -320,7 +320,7 @@ impl Planner<'_> {
         (self.responsive().iter().filter(has_acked).collect(), now >= deadline)
     }
 
-    /// The view must allow changes, and must have committed an op of its own (M2).
+    /// The view must allow changes, and must have applied an op of its own (M2).
     fn require_settled_view(&mut self) -> Plan<()> {
         wait_if(self.is_transferring, Waits::View)?;
         if !self.state.view_version().has_dynamic_voters() {
@@ -329,7 +329,7 @@ impl Planner<'_> {
         if self.state.last_op() == self.inherited && !self.pipeline.has_queued() {
             self.pipeline.push_barrier(self.ctx);
         }
-        wait_if(self.state.commit() <= self.inherited, Waits::View)
+        wait_if(self.state.applied() <= self.inherited, Waits::View)
     }
 
     /// The fragments of a command must stay adjacent in the log.

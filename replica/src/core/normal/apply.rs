@@ -1,113 +1,160 @@
-//! Storing and applying the log, in every role.
-//!
-//! Batches go to storage as they arrive. One sync covers all that arrived meanwhile, and one cumulative ack reports it.
+//! Starts the [jobs](crate::core::executor) of the state machine, and turns their results into replies, in every role.
 
-use bytes::Bytes;
 use electrode::types::OpNumber;
 
-use crate::core::log::LogEntry;
-use crate::core::snapshot::SnapshotStream;
-use crate::core::{Action, BatchFlaw, Fatal, Replica, Role};
-use crate::digest::Chain;
+use crate::core::executor::{self, Job, Read, ReadKind};
+use crate::core::large::RESULT_BYTES_MAX;
+use crate::core::sessions::fitting;
+use crate::core::{Replica, Role, Warning};
 use crate::machine::StateMachine;
-use crate::wire::batch;
 use crate::wire::message::ReplyStatus;
 
-/// Decides when a snapshot replaces the stored log.
-#[derive(Debug, Default)]
-pub struct SnapshotTrigger {
-    /// Payload bytes stored since the last snapshot.
-    bytes: u64,
-    /// The snapshot that is being written, and how many of those bytes it replaces.
-    pending: Option<(OpNumber, u64)>,
-}
+/// After a longer job, reads are not cached, because the driver repeats a cached read outside of jobs. Retries of queued reads are dropped.
+const QUICK_JOB_NS: u64 = 2_000_000;
 
 impl<M: StateMachine> Replica<M> {
-    pub(super) fn store(&mut self, entry: LogEntry) {
-        let Self { ctx, state, snapshot_trigger: trigger, .. } = self;
-        if !ctx.config.durable {
+    /// From now on, ops, reads and snapshots wait for [`Self::start_job`].
+    pub(crate) fn lend_jobs(&mut self, polls_restores: bool) {
+        (self.ctx.lends_jobs, self.ctx.polls_restores) = (true, polls_restores);
+    }
+
+    #[inline]
+    pub(crate) fn has_job(&self) -> bool {
+        self.ctx.lends_jobs && self.executor.has_work(&self.state)
+    }
+
+    /// Takes the state with its pending work, which may be none. Returns `None` while another job is running.
+    pub(crate) fn start_job(&mut self, now: u64) -> Option<Box<Job<M>>> {
+        self.ctx.advance(now);
+        self.fill_job()?;
+        self.backlog.on_started(&self.ctx);
+        self.executor.lend()
+    }
+
+    pub(crate) fn finish_job(&mut self, now: u64, job: Box<Job<M>>) {
+        self.ctx.advance(now);
+        self.executor.take_back(&self.ctx, &self.state, job);
+        let ops = self.executor.outcome().0.0 - self.state.applied().0;
+        self.backlog.on_finished(self.ctx.now, ops);
+        self.deliver_results();
+        if self.state.role() == Role::Stopped {
             return;
         }
-        trigger.bytes += entry.payload.len() as u64;
-        ctx.push(Action::LogAppend(entry));
-        if trigger.bytes >= ctx.config.snapshot_bytes
-            && trigger.pending.is_none()
-            && self.donor.may_encode(ctx, state)
-        {
-            trigger.pending = Some((state.applied(), trigger.bytes));
-            ctx.push(Action::EncodeSnapshot(Box::new(self.service.snapshot(state.applied()))));
-        }
-    }
-
-    /// Storage holds the whole log. It counts towards the next snapshot, or frequent restarts would let it grow for ever.
-    pub(in crate::core) fn on_log_stored(&mut self) {
-        self.state.mark_durable(self.state.last_op());
-        self.snapshot_trigger =
-            SnapshotTrigger { bytes: self.state.log().payload_bytes() as u64, pending: None };
-    }
-
-    /// Everything up to `op` is on disk.
-    pub fn on_durable(&mut self, now: u64, op: OpNumber) {
-        self.ctx.advance(now);
-        let op = op.min(self.state.last_op());
-        if op > self.state.stored_op() {
-            self.state.mark_durable(op);
+        if ops > 0 {
+            self.adopt_membership();
+            self.pipeline.limit_unapplied(self.backlog.ops_max());
             match self.state.role() {
-                Role::Follower => self.ctx.push(Action::Acknowledge { op }),
-                Role::Leader => self.commit_as_leader(),
+                Role::Leader => self.leader.schedule_commit_notice(&self.ctx),
+                Role::Follower => self.compact_as_follower(),
                 _ => {}
             }
         }
-    }
-
-    /// The snapshot of the state after `op` is encoded.
-    pub fn on_snapshot(&mut self, now: u64, op: OpNumber, bytes: Bytes) {
-        self.on_snapshot_stream(now, op, SnapshotStream::whole(&bytes));
-        if self.snapshot_trigger.pending.is_some_and(|(pending, _)| op >= pending) {
-            self.ctx.push(Action::StoreSnapshot { op, bytes });
-            self.on_snapshot_stored(op);
+        if self.state.applied() == self.state.commit() {
+            self.backlog.on_drained(&mut self.ctx, &self.state, &self.peers);
         }
+        self.answer_reads(self.state.applied(), None);
+        self.serve_deferred();
     }
 
-    /// The encoder has started the snapshot of the state after `op`, for one reader.
-    pub fn on_snapshot_stream(&mut self, now: u64, op: OpNumber, bytes: SnapshotStream) {
-        self.ctx.advance(now);
-        self.donor.on_stream(now, op, bytes);
+    fn fill_job(&mut self) -> Option<&mut Job<M>> {
+        let is_alive = self.state.role() != Role::Stopped;
+        self.executor.fill(&self.state, || self.peers.client_result_bytes()).filter(|_| is_alive)
     }
 
-    /// The newest snapshot on disk is that of `op`.
-    pub fn on_snapshot_stored(&mut self, op: OpNumber) {
-        if let Some((_, bytes)) = self.snapshot_trigger.pending.take_if(|(pending, _)| op >= *pending) {
-            self.snapshot_trigger.bytes -= bytes;
-        }
-    }
-
-    /// The state machine could not write the requested snapshots. The replica tries again later.
-    pub fn on_snapshot_failed(&mut self, now: u64) {
-        self.ctx.advance(now);
-        self.donor.on_encoding_failed(now);
-        self.snapshot_trigger.pending = None;
-    }
-
-    /// Applies the committed ops in order. A leader also replies to their clients.
+    /// Call when the commit number has grown.
     pub(super) fn apply_committed(&mut self) {
-        while self.state.applied() < self.state.commit() {
-            let batch = self
-                .state
-                .log()
-                .get(self.state.applied().next())
-                .expect("only applied ops are compacted")
-                .clone();
-            if let Err(fatal) = self.apply_batch(&batch) {
-                return self.state.stop(&mut self.ctx, fatal);
+        while !self.ctx.lends_jobs
+            && self.state.applied() < self.state.commit()
+            && let Some(job) = self.fill_job()
+        {
+            job.apply(&mut || true);
+            self.deliver_results();
+        }
+        if self.state.role() != Role::Stopped {
+            self.adopt_membership();
+        }
+    }
+
+    /// Whether reads are queued that no driver will take as a job.
+    pub(in crate::core) fn has_own_reads(&self) -> bool {
+        !self.ctx.lends_jobs && self.executor.queued_reads() > 0
+    }
+
+    /// Call when reads were queued.
+    pub(in crate::core) fn run_reads(&mut self) {
+        if self.has_own_reads()
+            && let Some(job) = self.fill_job()
+        {
+            job.read(&mut || true);
+            self.deliver_results();
+        }
+    }
+
+    pub(super) fn is_machine_slow(&self) -> bool {
+        self.backlog.last_job_ns() > QUICK_JOB_NS
+    }
+
+    fn deliver_results(&mut self) {
+        let Self { ctx, state, .. } = self;
+        let (applied, results) = self.executor.outcome();
+        ctx.counters.ops_applied += applied.0 - state.applied().0;
+        state.mark_applied(applied);
+        if let Some(id) = results.cluster_id.take() {
+            self.handshake.adopt_cluster_id(ctx, state, &mut self.peers, id);
+        }
+        for (request, snapshot) in results.snapshots.drain(..) {
+            if request.in_parts {
+                self.donor.on_taken(request.op, snapshot.op);
+            }
+            executor::encode(ctx, snapshot, request.in_parts);
+        }
+        for (client, request, response) in results.writes.drain(..) {
+            if let Some((caller, response)) = self.sessions.complete(client, request).zip(response) {
+                caller.reply(ctx, state, ReplyStatus::Ok, &results.bytes[response]);
             }
         }
-        self.adopt_applied_membership();
+        if let Some(fatal) = results.failure.take() {
+            state.stop(ctx, fatal);
+        }
+        let (mut reads, mut bytes) = (std::mem::take(&mut results.reads), std::mem::take(&mut results.bytes));
+        for (read, result) in reads.drain(..) {
+            self.deliver_read(&read, result.map(|range| &bytes[range]));
+        }
+        bytes.clear();
+        let (_, results) = self.executor.outcome();
+        (results.reads, results.bytes) = (reads, bytes);
     }
 
-    pub(in crate::core) fn adopt_applied_membership(&mut self) {
-        self.state.set_applied_voters(&mut self.ctx, self.service.electorate());
-        if self.state.learn_addresses(&mut self.ctx, self.service.places().iter()) {
+    fn deliver_read(&mut self, read: &Read, result: Option<&[u8]>) {
+        let (caller, is_quick) = (read.caller, !self.is_machine_slow());
+        let Self { ctx, state, .. } = self;
+        self.deferred.discard(caller);
+        match (read.kind, result.map(|result| fitting(result, RESULT_BYTES_MAX))) {
+            (ReadKind::Leader, None) => {
+                ctx.warn(Warning::QuestionPanicked);
+                caller.reply(ctx, state, ReplyStatus::BadRequest, &[]);
+            }
+            (_, None) => self.route(caller, &read.query, false),
+            (ReadKind::Leader, _) if !state.is_leader() => self.route(caller, &read.query, false),
+            (ReadKind::Leader, Some(result)) if result.len() > self.peers.client_result_bytes() => {
+                self.sessions.offer_result(ctx, state, caller, result)
+            }
+            (kind, Some(result)) => {
+                if kind == ReadKind::Leader && is_quick {
+                    self.reads.cache.on_answered(ctx, caller, &read.query);
+                }
+                ctx.counters.reads_by_tails += u64::from(kind == ReadKind::Quorum);
+                caller.reply(ctx, state, ReplyStatus::Ok, result);
+            }
+        }
+    }
+
+    /// A voter change counts once it is committed, however slow the state machine is. Addresses wait until they are applied.
+    pub(in crate::core) fn adopt_membership(&mut self) {
+        let Self { ctx, state, .. } = self;
+        let service = self.executor.latest_service();
+        state.set_committed_voters(ctx, service.and_then(|service| service.electorate()));
+        if service.is_some_and(|service| state.learn_addresses(ctx, service.places().iter())) {
             self.drop_removed();
         }
     }
@@ -117,56 +164,8 @@ impl<M: StateMachine> Replica<M> {
         self.fit_batches();
     }
 
-    fn apply_batch(&mut self, batch: &LogEntry) -> Result<(), Fatal> {
-        let Self { ctx, state, .. } = self;
-        let LogEntry { view, first, last, .. } = *batch;
-        let malformed = |flaw| Fatal::MalformedBatch { view, first, last, flaw };
-        let (time_ms, entries) = batch::open(&batch.payload).map_err(|error| malformed(error.into()))?;
-        for (op, entry) in (first.0..).map(OpNumber).zip(entries) {
-            let entry = entry.map_err(|error| malformed(error.into()))?;
-            if op > last {
-                return Err(malformed(BatchFlaw::Count));
-            } else if op > state.commit() {
-                break;
-            } else if op <= state.applied() {
-                continue;
-            } else if op == OpNumber(1) {
-                let id = Chain::default()
-                    .word(time_ms)
-                    .word(entry.client)
-                    .word(entry.request)
-                    .bytes(entry.command);
-                self.handshake.adopt_cluster_id(ctx, state, &mut self.peers, id.value().max(1));
-            }
-            let result = self
-                .service
-                .execute(op, time_ms, entry)
-                .map_err(|halt| Fatal::Halted { op, reason: halt.0 })?;
-            state.mark_applied(op);
-            ctx.counters.ops_applied += 1;
-            if state.is_leader()
-                && entry.is_last_part()
-                && let Some((caller, result)) =
-                    self.sessions.complete(entry.client, entry.request).zip(result)
-            {
-                caller.reply(ctx, state, ReplyStatus::Ok, result);
-            }
-        }
-        if state.applied() < last.min(state.commit()) { Err(malformed(BatchFlaw::Count)) } else { Ok(()) }
-    }
-
-    /// Drops the log up to `stable`, and beyond that as far as its size limit requires.
-    pub(in crate::core) fn compact_log(&mut self, stable: OpNumber) {
-        self.state.compact(stable, 0);
-        if self.state.log().payload_bytes() > self.ctx.config.log_bytes_max {
-            let state_bytes_max = self.state_bytes_max().unwrap_or(0);
-            self.donor.limit_log(
-                &self.ctx,
-                &mut self.state,
-                &self.peers,
-                self.service.state_bytes(),
-                state_bytes_max,
-            );
-        }
+    /// Estimates the time until this replica has applied `op`.
+    pub(in crate::core) fn apply_delay_ns(&self, op: OpNumber) -> u64 {
+        self.backlog.delay_ns(self.ctx.now, &self.state, op)
     }
 }

@@ -149,8 +149,12 @@ impl<M: StateMachine> Replica<M> {
         if state.commit_to(follower.leader_commit) {
             self.election.reset_backoff();
             self.apply_committed();
-            self.compact_log(self.follower.stable);
+            self.compact_as_follower();
         }
+    }
+
+    pub(super) fn compact_as_follower(&mut self) {
+        self.compact_log(self.follower.stable);
     }
 
     /// Ops `have + 1 ..= seen` are missing, and a later one has arrived.
@@ -194,7 +198,7 @@ impl<M: StateMachine> Replica<M> {
         self.state.compact(self.follower.stable, 0);
     }
 
-    pub(in crate::core) fn on_catch_up_chunk(&mut self, chunk: &Chunk) {
+    pub(in crate::core) fn on_catch_up_chunk(&mut self, chunk: Option<&Chunk>) {
         let Self { ctx, state, follower, restorer, .. } = self;
         match follower.download.as_mut().and_then(|download| download.on_chunk(ctx, restorer, chunk)) {
             None => {}
@@ -202,7 +206,9 @@ impl<M: StateMachine> Replica<M> {
                 follower.reset_backoff(ctx);
                 follower.request_missing(ctx, state);
             }
-            Some(ChunkResult::Complete(snapshot)) if chunk.op > state.last_op() || ctx.planted(Plant::P5) => {
+            Some(ChunkResult::Complete(snapshot))
+                if snapshot.op() > state.last_op() || ctx.planted(Plant::P5) =>
+            {
                 follower.download = None;
                 self.freeze_for(Intent::CatchUp { snapshot });
             }
@@ -223,11 +229,11 @@ impl<M: StateMachine> Replica<M> {
     ) {
         self.peers.send_info(&mut self.ctx, &self.state, leader);
         self.request_cluster_id();
-        if self.diverged.is_some() {
+        let Some(service) = self.executor.service().filter(|_| self.diverged.is_none()) else {
             return self.ctx.ignore();
-        }
-        let equal = self.service.fingerprint(op).map(|ours| ours == theirs);
-        match self.follower.bisection.record(op, equal, oldest.max(self.service.oldest_fingerprint())) {
+        };
+        let equal = service.fingerprint(op).map(|ours| ours == theirs);
+        match self.follower.bisection.record(op, equal, oldest.max(service.oldest_fingerprint())) {
             Step::Nothing => {}
             Step::Ask(op) => self.ctx.send(leader, PeerMessage::AskFingerprint { op }),
             Step::Found { agreed, differ } => {

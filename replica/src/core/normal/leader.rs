@@ -70,7 +70,7 @@ impl Leader {
 
     /// How the view started, and how far it has come.
     pub fn view_start(&self, state: &State) -> ViewStart {
-        ViewStart { last_op: state.last_op(), commit: state.commit(), ..self.start }
+        ViewStart { last_op: state.last_op(), commit: state.applied(), ..self.start }
     }
 
     pub fn has_quorum(&self, ctx: &Context, heard_at: u64) -> bool {
@@ -79,6 +79,13 @@ impl Leader {
 
     pub fn heartbeat_now(&mut self, now: u64) {
         self.notice_at = self.notice_at.min(now);
+    }
+
+    pub fn schedule_commit_notice(&mut self, ctx: &Context) {
+        if self.notice_at == NEVER {
+            let factor = if self.notices_saved >= BUSY_NOTICES { BUSY_DELAY_FACTOR } else { 1 };
+            self.notice_at = ctx.now + factor * ctx.config.commit_notice_delay_ns;
+        }
     }
 
     /// Every broadcast carries the commit number and serves as a heartbeat.
@@ -103,7 +110,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     pub(in crate::core) fn cluster_time_ms(&mut self) -> u64 {
-        self.time.now_ms(&self.ctx, &self.state, &mut self.peers, self.service.clock_ms())
+        self.time.now_ms(&self.ctx, &self.state, &mut self.peers, self.executor.clock_ms())
     }
 
     /// Sends the queued ops, as far as the pipeline has room.
@@ -115,7 +122,10 @@ impl<M: StateMachine> Replica<M> {
         {
             self.pipeline.push_barrier(&mut self.ctx);
         }
-        if self.pipeline.is_idle() && self.leadership_transfer.is_none() {
+        if self.pipeline.is_idle()
+            && self.state.applied() == self.state.commit()
+            && self.leadership_transfer.is_none()
+        {
             self.reclaim_expired(time_ms);
         }
         while let Some(batch) = self.pipeline.take(&self.ctx, &self.state, &self.peers, time_ms) {
@@ -130,7 +140,7 @@ impl<M: StateMachine> Replica<M> {
         if is_due {
             self.leader.reclaim_at = self.ctx.now + self.ctx.config.heartbeat_ns;
         }
-        let ops = self.reclaim_ops(if is_due { time_ms } else { self.service.clock_ms() });
+        let ops = self.reclaim_ops(if is_due { time_ms } else { self.executor.clock_ms() });
         for _ in 0..ops.min(RECLAIM_OPS).min(self.ctx.config.window_ops.div_ceil(2)) {
             self.pipeline.push_barrier(&mut self.ctx);
         }
@@ -144,7 +154,8 @@ impl<M: StateMachine> Replica<M> {
     }
 
     fn reclaim_ops(&self, time_ms: u64) -> u64 {
-        if self.ctx.planted(Plant::T2) { 0 } else { self.service.machine().reclaim_ops(time_ms) }
+        let service = self.executor.service().filter(|_| !self.ctx.planted(Plant::T2));
+        service.map_or(0, |service| service.machine().reclaim_ops(time_ms))
     }
 
     /// Numbers, logs and broadcasts a batch.
@@ -167,7 +178,7 @@ impl<M: StateMachine> Replica<M> {
         }
         leader.compact_at = leader.compact_at.min(ctx.now + ctx.config.heartbeat_ns);
         ctx.counters.prepares += 1;
-        ctx.push(Action::Prepare { first, last, commit: state.commit(), payload });
+        ctx.push(Action::Prepare { first, last, commit: state.announced_commit(ctx), payload });
         self.store(entry);
     }
 
@@ -189,10 +200,7 @@ impl<M: StateMachine> Replica<M> {
         }
         self.election.reset_backoff();
         self.pipeline.on_commit(ctx.now, state.commit(), &mut self.stages);
-        if leader.notice_at == NEVER {
-            let factor = if leader.notices_saved >= BUSY_NOTICES { BUSY_DELAY_FACTOR } else { 1 };
-            leader.notice_at = ctx.now + factor * ctx.config.commit_notice_delay_ns;
-        }
+        leader.schedule_commit_notice(ctx);
         self.apply_committed();
         self.answer_reads(self.state.applied(), None);
     }
@@ -252,8 +260,27 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
+    /// A member's state machine is busy. If the member follows this leader, it accepts no batch that starts after `limit`.
+    pub(in crate::core) fn on_backlog(
+        &mut self,
+        from: ReplicaId,
+        view: View,
+        limit: Option<OpNumber>,
+        delay_ns: u64,
+    ) {
+        self.peers[from].set_apply_delay(self.ctx.now, delay_ns);
+        if self.state.is_leader() && view == self.state.view() {
+            let progress = &mut self.peers[from].activity.progress;
+            progress.set_limit(&self.ctx, limit);
+            if progress.is_at_limit() {
+                // The next leader would have to wait for it too.
+                self.on_catching_up(from);
+            }
+        }
+    }
+
     pub(in crate::core) fn on_ask_fingerprint(&mut self, from: ReplicaId, op: OpNumber) {
-        match fingerprint(&self.service, op) {
+        match self.executor.service().and_then(|service| fingerprint(service, op)) {
             Some(message) if self.state.is_leader() => self.ctx.send(from, message),
             _ => self.ctx.ignore(),
         }
@@ -261,9 +288,6 @@ impl<M: StateMachine> Replica<M> {
 
     pub(in crate::core) fn leader_tick(&mut self) {
         let (now, timeout, voters) = (self.ctx.now, self.ctx.config.step_down_ns, self.state.voters());
-        if now >= self.reads.deadline() {
-            self.answer_reads(self.state.applied(), None);
-        }
         let Self { ctx, state, peers, leader, .. } = self;
         self.sessions.expire(now);
         peers.resend_due(ctx, state, leader.inherited);
@@ -271,11 +295,13 @@ impl<M: StateMachine> Replica<M> {
             leader.on_broadcast(ctx);
             leader.notices_saved = 0;
             ctx.counters.commit_notices += 1;
-            ctx.push(Action::CommitNotice { commit: state.commit() });
+            ctx.push(Action::CommitNotice { commit: state.announced_commit(ctx) });
         }
-        leader.fingerprints.tick(ctx, &self.service, state.applied());
+        if let Some(service) = self.executor.service() {
+            leader.fingerprints.tick(ctx, service, state.applied());
+        }
         // Requests missing clocks before a write has to wait for them.
-        self.time.confirm(ctx, state, peers, self.service.clock_ms());
+        self.time.confirm(ctx, state, peers, self.executor.clock_ms());
         let (pings, is_isolated) = leader.check_quorum.tick(now, timeout, || peers.quorum_heard_at(voters));
         if now >= leader.compact_at {
             self.compact_as_leader();
@@ -287,6 +313,12 @@ impl<M: StateMachine> Replica<M> {
         if (is_isolated || self.is_stalled()) && voters.size() > 2 {
             self.ctx.counters.steps_down += 1;
             self.leave_for(self.state.next_view(), Departure::Alone);
+        } else if self.machine_load().is_hung
+            && let Some(view) = self.successor_view(None)
+            && !self.peers[self.state.leader_of(view)].is_backlogged(&self.ctx)
+        {
+            self.ctx.counters.steps_down += 1;
+            self.leave_for(view, Departure::Handover);
         }
     }
 

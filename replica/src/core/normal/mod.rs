@@ -1,13 +1,16 @@
-//! Normal operation (VR section 4.1). `leader`, `follower`, `requests` and `apply` connect the components to the replica's inputs.
+//! Normal operation (VR section 4.1). `leader`, `follower`, `requests`, `store` and `apply` connect the components to the replica's inputs.
 
 mod apply;
 mod check_quorum;
+mod deferred;
 mod divergence;
 mod follower;
 mod leader;
 mod requests;
+mod store;
 
-pub use apply::SnapshotTrigger;
+pub use deferred::Deferred;
 pub use follower::Follower;
 pub use leader::Leader;
 pub use requests::Quota;
+pub use store::SnapshotTrigger;

@@ -5,8 +5,10 @@ use std::net::SocketAddr;
 use electrode::endpoint::Rests;
 use electrode::types::{OpNumber, ReplicaId, View};
 
+use crate::core::executor::{Read, ReadKind};
 use crate::core::peers::UNBOUNDED;
-use crate::core::read::{Asked, Source};
+use crate::core::read::{Asked, cache_entry};
+use crate::core::service::Service;
 use crate::core::sessions::{Caller, Novelty};
 use crate::core::{Replica, Role, Warning};
 use crate::machine::{Changes, StateMachine, Verb};
@@ -31,15 +33,25 @@ impl<M: StateMachine> Replica<M> {
         self.ctx.advance(now);
         self.ctx.counters.requests += 1;
         let (caller, command) = (Caller::of(from, request), request.command);
-        if self.read_stale(caller, command) || self.hold_for_successor(caller) {
+        if !self.read_stale(caller, command) {
+            self.route(caller, command, true);
+        }
+    }
+
+    pub(super) fn route(&mut self, caller: Caller, command: &[u8], follower_may_read: bool) {
+        if self.hold_for_successor(caller) {
             return;
         }
         if self.state.is_leader() {
             self.serve(caller, command);
-        } else if !(self.state.is_follower()
-            && self.reads.quorum.push(&mut self.ctx, self.service.machine(), caller, command))
-        {
+        } else if !(follower_may_read && self.read_as_follower(caller, command)) {
             self.reject_as_non_leader(caller);
+        }
+    }
+
+    pub(super) fn serve_deferred(&mut self) {
+        while let Some((caller, command)) = self.deferred.pop() {
+            self.route(caller, &command, false);
         }
     }
 
@@ -57,7 +69,11 @@ impl<M: StateMachine> Replica<M> {
             if part.asks {
                 self.reject_as_bad(caller);
             }
-        } else if part.asks && part.request & READ == 0 && !self.is_new_write(caller) {
+        } else if part.asks
+            && part.request & READ == 0
+            && !self.is_job_running()
+            && !self.is_new_write(caller)
+        {
             self.sessions.discard_fragments(caller);
         } else if let Some(command) = self.sessions.add_fragment(&mut self.ctx, from, &part) {
             self.ctx.counters.requests += 1;
@@ -102,16 +118,25 @@ impl<M: StateMachine> Replica<M> {
         if !self.state.has_log() {
             return self.ctx.ignore();
         }
-        self.donor.on_get_copy(&mut self.ctx, &self.state, &self.service, from, question);
+        self.donor.on_get_copy(&mut self.ctx, &self.state, &mut self.executor, from, question);
     }
 
     /// Handles a complete request at the leader. Returns whether it is a write that the client will retry.
     fn serve(&mut self, caller: Caller, command: &[u8]) -> bool {
+        if self.is_job_running() {
+            let is_full = !self.deferred.push(caller, command);
+            if is_full {
+                self.reject_for_now(caller);
+            }
+            return is_full;
+        }
         // Client 0 is the leader itself.
         let is_valid =
             caller.request != 0 && caller.client != 0 && command.len() <= self.ctx.config.command_bytes_max();
         let asked = if caller.request & READ == 0 { Verb::Write } else { Verb::Read };
-        match self.service.machine().check(command, asked).filter(|_| is_valid) {
+        match self.service().machine().check(command, asked).filter(|_| is_valid) {
+            Some(Verb::Read)
+                if self.is_machine_slow() && (self.reads.has(caller) || self.executor.has_read(caller)) => {}
             Some(Verb::Read) if self.reads.push(&mut self.ctx, &self.state, caller, command) => {}
             Some(Verb::Read) => self.reject_for_now(caller),
             // A write with a read's number would make its session skip the numbers in between.
@@ -122,7 +147,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     fn serve_write(&mut self, caller: Caller, command: &[u8]) -> bool {
-        if !self.state.view_version().has_gated_writes() && self.service.machine().is_recent(command) {
+        if !self.state.view_version().has_gated_writes() && self.service().machine().is_recent(command) {
             self.upgrade_for(caller);
             return false;
         }
@@ -130,7 +155,7 @@ impl<M: StateMachine> Replica<M> {
             return false;
         }
         let has_time =
-            self.time.confirm(&mut self.ctx, &self.state, &mut self.peers, self.service.clock_ms());
+            self.time.confirm(&mut self.ctx, &self.state, &mut self.peers, self.executor.clock_ms());
         if has_time && !self.is_within_quota(caller, command) {
             return false;
         }
@@ -161,7 +186,8 @@ impl<M: StateMachine> Replica<M> {
 
     /// If the write is not new, its client gets a reply now or when it commits.
     fn is_new_write(&mut self, caller: Caller) -> bool {
-        match self.sessions.deduplicate(&mut self.ctx, &self.state, &self.service, caller) {
+        let service = self.executor.service().expect("requests wait while a job is running");
+        match self.sessions.deduplicate(&mut self.ctx, &self.state, service, caller) {
             Novelty::New => return true,
             Novelty::Known => {}
             // The session's first write may be among the inherited ops.
@@ -177,10 +203,10 @@ impl<M: StateMachine> Replica<M> {
     /// If the state has no room for a write, its client gets a reply.
     fn is_within_quota(&mut self, caller: Caller, command: &[u8]) -> bool {
         let (max, member) = self.peers.state_bytes_max(self.state.voters().voters());
-        let (machine, log) = (self.service.machine(), self.state.log());
+        let service = self.executor.service().expect("requests wait while a job is running");
+        let (machine, log) = (service.machine(), self.state.log());
         let (state_bytes, max) = machine.stats().bytes.map_or((0, UNBOUNDED), |bytes| (bytes, max));
-        let queued =
-            self.pipeline.queued_bytes() + self.sessions.fragment_bytes() + self.service.partial_bytes();
+        let queued = self.pipeline.queued_bytes() + self.sessions.fragment_bytes() + service.partial_bytes();
         let needed =
             |unapplied: usize| state_bytes.saturating_add((queued + command.len() + unapplied) as u64);
         let fits = |unapplied| needed(unapplied) <= max && machine.has_room_for(command, queued + unapplied);
@@ -243,24 +269,45 @@ impl<M: StateMachine> Replica<M> {
 /// Reads.
 impl<M: StateMachine> Replica<M> {
     fn read_stale(&mut self, caller: Caller, query: &[u8]) -> bool {
-        let Self { ctx, state, peers, service, .. } = self;
-        caller.request & (READ | LOCAL) == READ | LOCAL
+        let Self { ctx, state, .. } = self;
+        if caller.request & (READ | LOCAL) == READ | LOCAL
             && state.has_log()
             && state.is_loaded()
-            && service.machine().check(query, Verb::Read) == Some(Verb::Read)
-            && self.reads.answer_stale(
-                ctx,
-                &Source { state, peers, service },
-                caller,
-                query,
-                self.time.extrapolated_ms(ctx.now),
-            )
+            && let Some((ready, machine)) = self.executor.reads()
+            && (ready.len() as u64) < ctx.config.window_ops
+            && machine.check(query, Verb::Read) == Some(Verb::Read)
+        {
+            let (query, time_ms) = (ctx.payloads.copy(query), self.time.extrapolated_ms(ctx.now));
+            ready.push_back(Read { kind: ReadKind::Stale, caller, query, time_ms });
+            self.run_reads();
+            return true;
+        }
+        false
     }
 
-    pub(super) fn answer_reads(&mut self, confirmed: OpNumber, time_ms: Option<u64>) {
-        let Self { ctx, state, peers, service, .. } = self;
-        if state.is_leader() {
-            self.reads.answer(ctx, &Source { state, peers, service }, &mut self.sessions, confirmed, time_ms);
+    fn read_as_follower(&mut self, caller: Caller, query: &[u8]) -> bool {
+        let service = self.executor.service().filter(|_| self.state.is_follower());
+        service.is_some_and(|service| self.reads.quorum.push(&mut self.ctx, service.machine(), caller, query))
+    }
+
+    pub(in crate::core) fn advance_quorum_reads(&mut self) {
+        if let Some((ready, _)) = self.executor.reads().filter(|(ready, _)| ready.is_empty()) {
+            let time_ms = self.time.extrapolated_ms(self.ctx.now);
+            self.reads.quorum.release(&mut self.ctx, &self.state, ready, time_ms);
+            self.run_reads();
+        }
+        self.reads.quorum.ask(&mut self.ctx, &self.state);
+    }
+
+    /// Reads stay in their bounded queue while the leader's earlier ones wait for the state machine.
+    pub(in crate::core) fn answer_reads(&mut self, confirmed: OpNumber, time_ms: Option<u64>) {
+        if self.has_reads()
+            && self.state.is_leader()
+            && let Some((ready, machine)) = self.executor.reads()
+            && ready.iter().all(|read| read.kind != ReadKind::Leader)
+        {
+            self.reads.release(ready, machine, confirmed, time_ms);
+            self.run_reads();
         }
     }
 
@@ -271,9 +318,9 @@ impl<M: StateMachine> Replica<M> {
         let waiting = self.reads.waiting();
         if waiting > 0 && self.ctx.config.vow_ns > 0 {
             self.reads.lease.mark_used();
-            if now < self.lease_until() {
+            if now < self.lease_until() && !self.is_job_running() {
                 let time_ms =
-                    self.reads.depend_on_time(self.service.machine()).then(|| self.cluster_time_ms());
+                    self.reads.depend_on_time(self.service().machine()).then(|| self.cluster_time_ms());
                 self.answer_reads(OpNumber(u64::MAX), time_ms);
                 self.ctx.counters.reads_by_lease += (waiting - self.reads.waiting()) as u64;
             }
@@ -288,7 +335,7 @@ impl<M: StateMachine> Replica<M> {
     /// Whether the lease is in use and needs [`Self::on_acked`] for its renewal.
     pub fn awaits_acks(&self) -> bool {
         (self.has_reads() || self.ctx.config.kernel_answers)
-            && self.reads.lease.committed_renewal(&self.state).is_some()
+            && self.reads.lease.applied_renewal(&self.ctx, &self.state).is_some()
     }
 
     /// When the lease ends; 0 without one.
@@ -324,7 +371,7 @@ impl<M: StateMachine> Replica<M> {
 impl<M: StateMachine> Replica<M> {
     /// Whether there are fills or invalidations to take.
     pub fn has_news_for_kernel(&self) -> bool {
-        self.service.has_changed() || self.reads.cache.has_pending()
+        self.executor.service().is_some_and(Service::has_changed) || self.reads.cache.has_pending()
     }
 
     /// Takes the reads to cache.
@@ -334,8 +381,7 @@ impl<M: StateMachine> Replica<M> {
 
     /// Appends the current response to an encoded read, and returns its cache key. `None` if it cannot be cached.
     pub fn repeat(&self, question: &[u8], answer: &mut Vec<u8>) -> Option<Rests> {
-        Source { state: &self.state, peers: &self.peers, service: &self.service }
-            .cache_entry(question, answer)
+        cache_entry(&self.state, self.executor.service()?, self.peers.client_result_bytes(), question, answer)
     }
 
     /// Takes a write by the client that this follower redirected last, and the response that fits any write.
@@ -345,12 +391,15 @@ impl<M: StateMachine> Replica<M> {
 
     /// Starts or stops collecting invalidations.
     pub fn watch_changes(&mut self, on: bool) {
-        self.service.watch_changes(on);
+        self.executor.service_mut().into_iter().for_each(|service| service.watch_changes(on));
     }
 
     /// Replaces `changes` with the invalidations since the last call.
     pub fn take_changes(&mut self, changes: &mut Changes) {
-        self.service.take_changes(changes);
+        match self.executor.service_mut() {
+            Some(service) => service.take_changes(changes),
+            None => changes.clear(),
+        }
     }
 
     /// A fill found no free slot. Returns whether to continue with the others.

@@ -113,7 +113,7 @@ impl Peers {
             payload_bytes: own.admitted.host.payload_bytes.map(|bytes| bytes as u32),
             lease_grant_ns: ctx.config.announced_grant_ns(),
             accepts_gso: ctx.config.takes_trains,
-            voters: Some((state.applied_voters(), self.records.len() as u8)),
+            voters: Some((state.committed_voters(), self.records.len() as u8)),
         };
         compat::info_messages(info, version.max(state.version())).for_each(|message| ctx.send(to, message));
     }
@@ -235,6 +235,11 @@ impl Peers {
     pub fn chunk_bytes(&self, member: ReplicaId) -> usize {
         self.payload_bytes(&self[self.me]).min(self.payload_bytes(&self[member])).min(self.plain_bytes)
             - PEER_MESSAGE_ROOM
+    }
+
+    /// The longest result that reaches a client without fragments.
+    pub fn client_result_bytes(&self) -> usize {
+        crate::wire::message::part_bytes_max(self.client_payload_bytes())
     }
 
     /// Looks at up to `batches` applied batches after `after`, and returns the last op that is too long for the path to `member`.

@@ -41,6 +41,8 @@ struct Incarnation {
     queries: handshake::Queries,
     capabilities: info::Capabilities,
     host: info::Host,
+    /// When it last reported a backlog, and how long that would take to apply.
+    apply_delay: (u64, u64),
 }
 
 /// What a peer has done since this replica took its current role.
@@ -94,6 +96,20 @@ impl Peer {
 
     pub fn is_admitted(&self) -> bool {
         self.admitted.number != 0
+    }
+
+    pub fn set_apply_delay(&mut self, now: u64, delay_ns: u64) {
+        self.admitted.apply_delay = (now, delay_ns);
+    }
+
+    /// How long it needs to apply its committed ops. A busy member keeps reporting that.
+    pub fn apply_delay_ns(&self, ctx: &Context) -> u64 {
+        let (reported_at, delay_ns) = self.admitted.apply_delay;
+        if ctx.is_within(reported_at, ctx.config.leader_timeout_ns) { delay_ns } else { 0 }
+    }
+
+    pub fn is_backlogged(&self, ctx: &Context) -> bool {
+        self.apply_delay_ns(ctx) > ctx.config.leader_timeout_ns
     }
 
     /// The reports of an incarnation. An unknown one becomes the candidate.

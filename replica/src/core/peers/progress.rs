@@ -52,6 +52,8 @@ pub struct Progress {
     pace: Pace,
     earned: u64,
     credit: u64,
+    /// The receive limit of a follower with a backlog, and when it expires.
+    limit: Option<(OpNumber, u64)>,
 }
 
 impl Progress {
@@ -72,6 +74,7 @@ impl Progress {
             pace: Pace::default(),
             earned: 0,
             credit: 0,
+            limit: None,
         }
     }
 
@@ -118,7 +121,21 @@ impl Progress {
 
     /// Whether it can take part in the broadcast of the batch that starts at `first`.
     pub fn is_ready_for(&self, first: OpNumber) -> bool {
-        self.sent.next() == first && self.flow.has_room()
+        self.sent.next() == first && self.has_room()
+    }
+
+    fn has_room(&self) -> bool {
+        self.flow.has_room() && self.limit.is_none_or(|(limit, _)| self.sent < limit)
+    }
+
+    pub fn set_limit(&mut self, ctx: &Context, limit: Option<OpNumber>) {
+        self.limit = limit.map(|limit| (limit, ctx.now + ctx.config.leader_timeout_ns));
+        self.send_at = self.send_at.min(ctx.now);
+    }
+
+    /// Whether the follower has acknowledged all that it accepts.
+    pub fn is_at_limit(&self) -> bool {
+        self.limit.is_some_and(|(limit, _)| self.acked >= limit)
     }
 
     fn on_sent(&mut self, now: u64, entry: &LogEntry) {
@@ -163,7 +180,7 @@ impl Progress {
         if let Some(last) = self.flow.next_retransmission(now) {
             return state.log().get(OpNumber(last));
         }
-        let entry = self.flow.has_room().then(|| state.log().get(self.sent.next()))??;
+        let entry = self.has_room().then(|| state.log().get(self.sent.next()))??;
         self.on_sent(now, entry);
         Some(entry)
     }
@@ -178,8 +195,9 @@ impl Progress {
         self.send_at = now + PAUSE_NS;
         for _ in 0..BURST {
             let Some(entry) = self.next_batch(now, state) else {
-                let waits =
-                    self.flow.timeouts() == 0 && (self.sent < state.last_op() || self.flow.has_lost());
+                let waits = !self.is_at_limit()
+                    && self.flow.timeouts() == 0
+                    && (self.sent < state.last_op() || self.flow.has_lost());
                 self.send_at = if waits { self.poll_at(ctx) } else { NEVER };
                 return;
             };
@@ -211,7 +229,7 @@ impl Progress {
         if ctx.now < self.probe_at {
             return 0;
         }
-        if self.has_advanced {
+        if self.has_advanced || self.is_at_limit() {
             self.restart_timer(ctx.now, last_op);
             return 0;
         }
@@ -234,7 +252,7 @@ pub enum Missing {
 
 pub fn resend(ctx: &mut Context, state: &State, entry: &LogEntry, targets: ReplicaSet) {
     let LogEntry { first, last, payload, .. } = entry.clone();
-    ctx.push(Action::Resend { first, last, commit: state.commit(), payload, targets });
+    ctx.push(Action::Resend { first, last, commit: state.announced_commit(ctx), payload, targets });
 }
 
 impl Peers {
@@ -292,6 +310,9 @@ impl Peers {
         // Each batch is sent once, oldest first, to all followers that lack it.
         let mut probes: BTreeMap<OpNumber, (&LogEntry, ReplicaSet)> = BTreeMap::new();
         for (member, Activity { progress, .. }) in (0..).map(ReplicaId).zip(self.activities()) {
+            if progress.limit.is_some_and(|(_, until)| ctx.now >= until) {
+                progress.set_limit(ctx, None);
+            }
             let (count, held) = (progress.probes_due(ctx, state.last_op()), progress.acked.max(inherited));
             if count > 0 {
                 let end = progress.probe_end(state);

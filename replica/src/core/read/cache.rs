@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 
 use electrode::endpoint::Rests;
 
-use super::Source;
 use crate::core::context::Context;
+use crate::core::service::Service;
 use crate::core::sessions::{Caller, fitting};
 use crate::core::state::State;
 use crate::machine::StateMachine;
@@ -53,7 +53,7 @@ pub struct CacheFills {
 }
 
 impl CacheFills {
-    pub(super) fn on_answered(&mut self, ctx: &Context, caller: Caller, query: &[u8]) {
+    pub fn on_answered(&mut self, ctx: &Context, caller: Caller, query: &[u8]) {
         if ctx.now >= self.period_end {
             (self.collisions_left, self.period_end) = (COLLISIONS_MAX, ctx.now + PERIOD_NS);
         }
@@ -106,16 +106,20 @@ impl CacheFills {
     }
 }
 
-impl<M: StateMachine> Source<'_, M> {
-    /// Appends the current response to an encoded request, and returns its cache key. `None` if it cannot be cached.
-    pub fn cache_entry(&self, request: &[u8], response: &mut Vec<u8>) -> Option<Rests> {
-        let Ok(Packet::Request(request)) = Packet::parse(request) else { return None };
-        let (key, mut result) = (self.service.try_ground(request.command)?.rests(), Vec::new());
-        if !self.service.try_read(request.command, &mut result) || !self.fits_datagram(&result) {
-            return None;
-        }
-        let anybody = Caller { attempt: 0, ..Caller::of(([0; 4], 0).into(), request) };
-        anybody.response(self.state, ReplyStatus::Ok, &result).encode(response);
-        Some(key)
+/// Appends the current response to an encoded request, and returns its cache key. `None` if it cannot be cached.
+pub fn cache_entry(
+    state: &State,
+    service: &Service<impl StateMachine>,
+    result_bytes_max: usize,
+    request: &[u8],
+    response: &mut Vec<u8>,
+) -> Option<Rests> {
+    let Ok(Packet::Request(request)) = Packet::parse(request) else { return None };
+    let (key, mut result) = (service.try_ground(request.command)?.rests(), Vec::new());
+    if !service.try_read(request.command, &mut result) || result.len() > result_bytes_max {
+        return None;
     }
+    let anybody = Caller { attempt: 0, ..Caller::of(([0; 4], 0).into(), request) };
+    anybody.response(state, ReplyStatus::Ok, &result).encode(response);
+    Some(key)
 }

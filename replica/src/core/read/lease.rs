@@ -109,13 +109,15 @@ impl Lease {
         }
     }
 
-    pub fn committed_renewal(&self, state: &State) -> Option<(OpNumber, u64)> {
-        self.renewal.filter(|(op, _)| *op <= state.commit())
+    /// The state must include all that earlier leaders committed (L18).
+    pub fn applied_renewal(&self, ctx: &Context, state: &State) -> Option<(OpNumber, u64)> {
+        self.renewal
+            .filter(|(op, _)| *op <= if ctx.planted(Plant::J2) { state.commit() } else { state.applied() })
     }
 
     /// Extends the lease if a quorum of granting voters has acknowledged the renewal.
     pub fn renew(&mut self, ctx: &Context, state: &State, peers: &Peers) {
-        let Some((op, sent_at)) = self.committed_renewal(state) else { return };
+        let Some((op, sent_at)) = self.applied_renewal(ctx, state) else { return };
         let longest = ctx.config.vow_ns_max;
         let grant = |peer: &Peer| {
             if peer.activity.progress.holds(op) { peer.lease_grant_ns().min(longest) } else { 0 }

@@ -9,9 +9,9 @@ use bytes::Bytes;
 use electrode::flow::Rtt;
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet};
 
-use super::Source;
 use crate::core::action::Action;
 use crate::core::context::{Context, NEVER};
+use crate::core::executor::{Read, ReadKind};
 use crate::core::plant::Plant;
 use crate::core::sessions::Caller;
 use crate::core::state::State;
@@ -23,8 +23,6 @@ use crate::wire::voters::Electorate;
 const TIMEOUT: u64 = 4;
 /// For how many leader timeouts a failure is remembered.
 const BACKOFF: u64 = 3;
-/// After this many bytes of oversized results, the remaining reads are redirected without being executed.
-const WASTED_BYTES_MAX: usize = 1 << 20;
 
 /// One query, and the reads that arrived before it was sent.
 #[derive(Debug)]
@@ -55,7 +53,6 @@ pub struct QuorumReads {
     rtt: Rtt,
     /// The query that timed out last. Its responses still measure the round trip.
     expired: Option<Query>,
-    result: Vec<u8>,
 }
 
 impl QuorumReads {
@@ -125,29 +122,27 @@ impl QuorumReads {
         }
     }
 
-    /// Answers the reads whose ops are applied, and sends a query for new ones.
-    pub fn advance(&mut self, ctx: &mut Context, source: &Source<'_, impl StateMachine>, time_ms: u64) {
-        let (state, voters, mut wasted_bytes) = (source.state, source.state.voters(), 0);
+    /// Passes on the reads whose ops are applied.
+    pub fn release(&mut self, ctx: &mut Context, state: &State, ready: &mut VecDeque<Read>, time_ms: u64) {
         while self.confirmed.front().is_some_and(|query| query.longest <= state.applied())
-            && let Some(query) = self.confirmed.pop_front()
+            && let Some(Query { reads, voters, .. }) = self.confirmed.pop_front()
         {
-            self.count -= query.reads.len() as u64;
-            for (caller, read) in query.reads {
+            self.count -= reads.len() as u64;
+            for (caller, query) in reads {
                 // Quorums of other voters need not overlap with the one that responded.
-                if query.voters == voters
-                    && wasted_bytes <= WASTED_BYTES_MAX
-                    && source.service.machine().ends_ms(&read).is_none()
-                {
-                    if source.answer(ctx, caller, &read, time_ms, &mut self.result) {
-                        ctx.counters.reads_by_tails += 1;
-                        continue;
-                    }
-                    wasted_bytes += self.result.len();
+                if voters == state.voters() {
+                    ready.push_back(Read { kind: ReadKind::Quorum, caller, query, time_ms });
+                } else {
+                    ctx.counters.requests_not_leader += 1;
+                    caller.redirect(ctx, state);
                 }
-                ctx.counters.requests_not_leader += 1;
-                caller.redirect(ctx, state);
             }
         }
+    }
+
+    /// Sends a query for the new reads.
+    pub fn ask(&mut self, ctx: &mut Context, state: &State) {
+        let voters = state.voters();
         if self.open.is_none() && !self.queued.is_empty() {
             ctx.counters.tail_questions += 1;
             let (number, reads) = (ctx.counters.tail_questions, std::mem::take(&mut self.queued));

@@ -20,6 +20,11 @@ impl Caller {
         Self { address, client: request.client, request: request.request, attempt: request.attempt }
     }
 
+    /// What all copies of the request share.
+    pub fn id(self) -> (u64, u64) {
+        (self.client, self.request)
+    }
+
     pub fn response<'a>(self, state: &State, status: ReplyStatus, result: &'a [u8]) -> ClientReply<'a> {
         let Self { client, request, attempt, .. } = self;
         ClientReply { status, leader: state.leader(), view: state.view(), client, request, attempt, result }

@@ -135,7 +135,7 @@ fn donor_of(ops: u64) -> Replica {
 fn a_snapshot_takes_few_round_trips_and_survives_loss() {
     let value: Vec<u8> = (0..3u32 << 20).flat_map(u32::to_le_bytes).collect();
     let pair = [&[0][..], &(value.len() as u32).to_le_bytes(), &value].concat();
-    let mut state = donor_of(1).service.snapshot(op(1));
+    let mut state = donor_of(1).service().snapshot(op(1));
     (state.image, state.contents) = (Image::new(7, move |out| out.write_all(&pair)), 0);
     let (snapshot, restorer) = (state.encode(), Restorer::new(Maker::default(), &Store::default()));
     // One block per round trip would take 384.

@@ -174,7 +174,7 @@ fn snapshot_of_three() -> (Replica, Bytes) {
         drain(&mut donor);
     }
     donor.on_quorum(0, op(3));
-    let bytes = donor.service.snapshot(op(3)).encode();
+    let bytes = donor.service().snapshot(op(3)).encode();
     (donor, bytes)
 }
 

@@ -64,7 +64,7 @@ fn reads_are_answered_in_portions() {
     let value = "v".repeat(1 << 20);
     let mut set = Vec::new();
     Command::Set { key: b"k", value: value.as_bytes() }.encode(&mut set).unwrap();
-    replica.service.apply(op(0), 0, BatchEntry::whole(0, 0, &set));
+    replica.executor.service_mut().unwrap().apply(op(0), 0, BatchEntry::whole(0, 0, &set));
     for client in 1..=20 {
         ask(&mut replica, 0, client, READ | 1, &get());
     }

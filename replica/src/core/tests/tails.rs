@@ -124,7 +124,7 @@ fn what_expires_or_is_long_or_writes_is_the_leaders() {
     ask(&mut replica, 0, 8, READ | 1, &fleeting);
     ask(&mut replica, 0, 9, 1, &set("v"));
     assert_eq!(statuses(&drain(&mut replica)), [(8, ELSEWHERE), (9, ELSEWHERE)]);
-    replica.service.apply(op(0), 0, BatchEntry::whole(0, 0, &set(&"v".repeat(1000))));
+    replica.executor.service_mut().unwrap().apply(op(0), 0, BatchEntry::whole(0, 0, &set(&"v".repeat(1000))));
     read(&mut replica, 0, 10);
     assert_eq!(statuses(&tell(&mut replica, 1, &[(1, 0), (2, 0)])), [(10, ELSEWHERE)]);
 }

@@ -12,12 +12,11 @@ use bytes::Bytes;
 use electrode::types::{OpNumber, ReplicaId};
 
 use super::fetch::BLOCK_BYTES;
-use crate::core::action::Action;
 use crate::core::context::{Context, NEVER};
+use crate::core::executor::Executor;
 use crate::core::log::LogEntry;
 use crate::core::pace::{Meanwhile, PAUSE_NS, Pace};
 use crate::core::peers::Peers;
-use crate::core::service::Service;
 use crate::core::snapshot::{RETAINED_BYTES, SnapshotStream};
 use crate::core::state::State;
 use crate::machine::StateMachine;
@@ -225,7 +224,7 @@ impl Donor {
         ctx: &mut Context,
         state: &State,
         peers: &Peers,
-        service: &Service<impl StateMachine>,
+        executor: &mut Executor<impl StateMachine>,
         to: ReplicaId,
         (op, offset): (OpNumber, u64),
     ) {
@@ -235,7 +234,7 @@ impl Donor {
         let oldest = state.log().first_op().max(oversized.unwrap_or_default().next());
         let is_usable =
             |out: &OutgoingSnapshot| out.op.next() >= oldest && (op == out.op || out.can_send_from(0));
-        let waits_for = match self.open(ctx, state, service, Reader::Member(to), is_usable) {
+        let waits_for = match self.open(ctx, state, executor, Reader::Member(to), is_usable) {
             None => self.may_encode(ctx, state).then_some(state.applied()),
             Some(index) => {
                 let out = &mut self.snapshots[index];
@@ -259,7 +258,7 @@ impl Donor {
         &mut self,
         ctx: &mut Context,
         state: &State,
-        service: &Service<impl StateMachine>,
+        executor: &mut Executor<impl StateMachine>,
         to: SocketAddr,
         request: GetCopy,
     ) {
@@ -269,7 +268,7 @@ impl Donor {
             (out.op == op && out.can_send_from(offset)) || (out.op >= oldest && out.can_send_from(0))
         };
         if oldest <= state.applied()
-            && let Some(index) = self.open(ctx, state, service, Reader::Client(to), is_usable)
+            && let Some(index) = self.open(ctx, state, executor, Reader::Client(to), is_usable)
             && let out = &mut self.snapshots[index]
             && let Some(stream) = &mut out.stream
         {
@@ -294,7 +293,7 @@ impl Donor {
         &mut self,
         ctx: &mut Context,
         state: &State,
-        service: &Service<impl StateMachine>,
+        executor: &mut Executor<impl StateMachine>,
         reader: Reader,
         is_usable: impl Fn(&OutgoingSnapshot) -> bool,
     ) -> Option<usize> {
@@ -324,9 +323,7 @@ impl Donor {
         {
             return None;
         }
-        let mut snapshot = service.snapshot(op);
-        snapshot.in_parts = true;
-        ctx.push(Action::EncodeSnapshot(Box::new(snapshot)));
+        executor.request_snapshot(ctx, state, true);
         self.snapshots.push(OutgoingSnapshot {
             reader,
             op,
@@ -382,6 +379,13 @@ impl Donor {
 
     pub fn may_encode(&self, ctx: &Context, state: &State) -> bool {
         state.applied() > OpNumber(0) && ctx.now >= self.retry_at
+    }
+
+    /// The snapshot that was requested at op `requested` is that of `op`.
+    pub fn on_taken(&mut self, requested: OpNumber, op: OpNumber) {
+        if let Some(out) = self.snapshots.iter_mut().find(|out| out.op == requested && out.stream.is_none()) {
+            (out.op, out.holds) = (op, op);
+        }
     }
 
     pub fn on_stream(&mut self, now: u64, op: OpNumber, stream: SnapshotStream) {

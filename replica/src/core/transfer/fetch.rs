@@ -26,6 +26,8 @@ const AHEAD_OPS: u64 = 16 * 1024;
 pub(super) const BLOCK_BYTES: u64 = 32 * 1024;
 /// The interval between progress events. A small snapshot arrives before the first.
 const REPORT_NS: u64 = 5_000_000_000;
+/// How often a download checks a restore that it waits for.
+const POLL_NS: u64 = 1_000_000;
 
 fn requester(ctx: &Context, start: u64) -> Requester {
     let timeout = ctx.config.repair_retry_ns..=ctx.config.resend_max_ns;
@@ -93,8 +95,12 @@ impl Fetch {
         fetch
     }
 
+    pub fn source(&self) -> (ReplicaId, View) {
+        (self.donor, self.view)
+    }
+
     pub fn is_from(&self, donor: ReplicaId, view: View) -> bool {
-        (self.donor, self.view) == (donor, view)
+        self.source() == (donor, view)
     }
 
     pub fn download(&self) -> Option<&Download> {
@@ -168,14 +174,14 @@ impl Fetch {
         &mut self,
         ctx: &mut Context,
         restorer: &Restorer<impl StateMachine>,
-        chunk: &Chunk,
+        chunk: Option<&Chunk>,
     ) -> bool {
         match self.download.as_mut().and_then(|download| download.on_chunk(ctx, restorer, chunk)) {
             None => return false,
             Some(ChunkResult::Partial) => {}
             Some(ChunkResult::Complete(snapshot)) => {
                 self.download = None;
-                if chunk.op > self.have() {
+                if snapshot.op() > self.have() {
                     self.fetched.entries.clear();
                     self.early.clear();
                     self.fetched.snapshot = Some(snapshot);
@@ -210,12 +216,14 @@ pub struct Download {
     total_bytes: u64,
     requester: Requester,
     report_at: u64,
+    /// While the restore is behind: since when, and when to check it next.
+    waiting: Option<(u64, u64)>,
 }
 
 impl Download {
     pub fn new(ctx: &Context) -> Self {
         let (requester, report_at) = (requester(ctx, 0), ctx.now + REPORT_NS);
-        Self { op: OpNumber(0), snapshot: None, total_bytes: 0, requester, report_at }
+        Self { op: OpNumber(0), snapshot: None, total_bytes: 0, requester, report_at, waiting: None }
     }
 
     pub fn status(&self) -> Option<Transfer> {
@@ -224,25 +232,32 @@ impl Download {
     }
 
     pub fn deadline(&self) -> u64 {
-        self.requester.deadline().unwrap_or(NEVER)
+        self.waiting.map(|(_, poll_at)| poll_at).or(self.requester.deadline()).unwrap_or(NEVER)
+    }
+
+    pub fn waiting_since(&self) -> Option<u64> {
+        self.waiting.map(|(since, _)| since)
     }
 
     /// Sends the requests that are due. They stay close enough together for the donor to repeat the oldest block.
     pub fn request(&mut self, ctx: &mut Context, donor: ReplicaId) {
         let reach = self.requester.received() / BLOCK_BYTES * BLOCK_BYTES + RETAINED_BYTES - BLOCK_BYTES;
         let end = self.total_bytes.clamp(BLOCK_BYTES, reach);
-        while let Some(block) = self.requester.next_request(ctx.now, end, BLOCK_BYTES, BLOCK_BYTES as u32) {
+        while self.waiting.is_none()
+            && let Some(block) = self.requester.next_request(ctx.now, end, BLOCK_BYTES, BLOCK_BYTES as u32)
+        {
             ctx.send(donor, PeerMessage::GetSnapshot { op: self.op, offset: block.start });
         }
     }
 
-    /// Returns `None` if the chunk is of no use.
+    /// Returns `None` if the chunk is of no use. Without a chunk, it only checks the restore.
     pub fn on_chunk(
         &mut self,
         ctx: &mut Context,
         restorer: &Restorer<impl StateMachine>,
-        chunk: &Chunk,
+        chunk: Option<&Chunk>,
     ) -> Option<ChunkResult> {
+        let Some(chunk) = chunk else { return self.poll(ctx) };
         if chunk.op > self.op && chunk.offset == 0 {
             // The donor has a newer snapshot, and answers any request with its first block.
             *self = Self { op: chunk.op, report_at: self.report_at, ..Self::new(ctx) };
@@ -264,18 +279,29 @@ impl Download {
             return Some(ChunkResult::Partial);
         }
         self.total_bytes = chunk.total_bytes;
-        let bytes = self.requester.received();
         self.snapshot
             .get_or_insert_with(|| {
                 restorer.start(chunk.op, chunk.total_bytes, ctx.config.client_sessions_max)
             })
-            .write(chunk.offset, &chunk.bytes, bytes);
-        if bytes >= self.total_bytes {
+            .write(chunk.offset, &chunk.bytes);
+        self.poll(ctx)
+    }
+
+    fn poll(&mut self, ctx: &mut Context) -> Option<ChunkResult> {
+        let bytes = self.requester.received();
+        let keeps_up = self.snapshot.as_mut()?.feed(bytes, !ctx.polls_restores);
+        self.waiting = (!keeps_up).then(|| (self.waiting_since().unwrap_or(ctx.now), ctx.now + POLL_NS));
+        if keeps_up && bytes >= self.total_bytes {
             return self.snapshot.take().map(ChunkResult::Complete);
         }
         if ctx.now >= self.report_at {
             self.report_at = ctx.now + REPORT_NS;
-            ctx.report(News::Fetches { bytes, of_bytes: self.total_bytes });
+            let of_bytes = self.total_bytes;
+            ctx.report(if keeps_up {
+                News::Fetches { bytes, of_bytes }
+            } else {
+                News::Restoring { bytes, of_bytes }
+            });
         }
         Some(ChunkResult::Partial)
     }

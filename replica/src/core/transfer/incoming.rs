@@ -1,8 +1,7 @@
 //! Restores a snapshot into a new state machine while it arrives.
 //!
-//! [`StateMachine::restore`] pulls its input, so it runs on a thread that reads from a bounded queue. The replica waits while the queue
-//! is full, and requests nothing meanwhile. It learns the outcome only by joining the thread, so the thread's timing never changes
-//! what the core does.
+//! [`StateMachine::restore`] pulls its input, so it runs on a thread that reads from a bounded queue. The replica requests nothing
+//! while the queue is full. A node polls it. A simulated replica waits for the thread, whose timing then never changes what the core does.
 //!
 //! The receiver holds less than 13 MiB of encoded bytes: [`QUEUED_BYTES`], a request window of 4 MiB, and a few parts.
 //! A machine without [`StateMachine::restores_concurrently`] is restored only when the whole snapshot is installed.
@@ -11,7 +10,7 @@ use std::any::Any;
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{SyncSender, sync_channel};
+use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
 use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::{fmt, io, iter};
@@ -38,13 +37,33 @@ type Restore = Box<dyn FnOnce(&mut dyn Iterator<Item = Vec<u8>>) -> Outcome + Se
 pub struct Restorer<M> {
     pub machines: Maker<M>,
     pub staging: Staging,
-    is_concurrent: bool,
+    pub is_concurrent: bool,
+    stragglers: Arc<Stragglers>,
+}
+
+/// The threads of abandoned restores. They use the data directory, so the replica outlives them.
+#[derive(Debug, Default)]
+struct Stragglers(Mutex<Vec<JoinHandle<Outcome>>>);
+
+impl Drop for Stragglers {
+    fn drop(&mut self) {
+        self.0
+            .get_mut()
+            .into_iter()
+            .flat_map(|threads| threads.drain(..))
+            .for_each(|thread| drop(thread.join()));
+    }
 }
 
 impl<M: StateMachine> Restorer<M> {
     /// `current` is one of the `machines`.
     pub fn new(machines: Maker<M>, current: &M) -> Self {
-        Self { machines, staging: Staging::default(), is_concurrent: current.restores_concurrently() }
+        Self {
+            machines,
+            staging: Staging::default(),
+            is_concurrent: current.restores_concurrently(),
+            stragglers: Arc::default(),
+        }
     }
 
     pub fn start(&self, op: OpNumber, total_bytes: u64, client_sessions_max: usize) -> IncomingSnapshot {
@@ -61,20 +80,33 @@ impl<M: StateMachine> Restorer<M> {
         let worker = if self.is_concurrent {
             let (queue, parts) = sync_channel(QUEUED_BYTES / PART_BYTES);
             let stop = Arc::clone(&is_abandoned);
-            let run = move || restore(&mut parts.iter().take_while(|_| !stop.load(Ordering::Relaxed)));
+            let run = move || {
+                let is_wanted = || !stop.load(Ordering::Relaxed);
+                let restored = restore(&mut parts.iter().take_while(|_| is_wanted()));
+                if is_wanted() { restored } else { Err("the transfer was abandoned".into()) }
+            };
             let thread = thread::Builder::new().name("restore".into()).stack_size(STACK_BYTES).spawn(run);
-            Worker::Thread { queue, thread }
+            Worker::Thread { queue: Some(queue), thread }
         } else {
             Worker::Deferred { bytes: Vec::new(), restore: Mutex::new(Box::new(restore)) }
         };
         let worker = Some(AssertUnwindSafe(worker));
-        IncomingSnapshot { op, total_bytes, parts: BTreeMap::new(), released: 0, is_abandoned, worker }
+        IncomingSnapshot {
+            op,
+            total_bytes,
+            parts: BTreeMap::new(),
+            released: 0,
+            is_abandoned,
+            worker,
+            may_wait: true,
+            stragglers: Arc::clone(&self.stragglers),
+        }
     }
 }
 
 enum Worker {
     Thread {
-        queue: SyncSender<Vec<u8>>,
+        queue: Option<SyncSender<Vec<u8>>>,
         thread: io::Result<JoinHandle<Outcome>>,
     },
     /// The snapshot becomes a single part, so its checksum is verified first. The mutex only keeps the replica `Sync`.
@@ -101,6 +133,8 @@ pub struct IncomingSnapshot {
     released: u64,
     is_abandoned: Arc<AtomicBool>,
     worker: Option<AssertUnwindSafe<Worker>>,
+    may_wait: bool,
+    stragglers: Arc<Stragglers>,
 }
 
 impl IncomingSnapshot {
@@ -108,8 +142,8 @@ impl IncomingSnapshot {
         self.op
     }
 
-    /// Adds a chunk, with which everything before `received` has arrived. Waits while the queue is full.
-    pub fn write(&mut self, offset: u64, chunk: &[u8], received: u64) {
+    /// Adds a chunk.
+    pub fn write(&mut self, offset: u64, chunk: &[u8]) {
         let (mut at, end) = (offset.max(self.released), self.total_bytes.min(offset + chunk.len() as u64));
         while at < end {
             let start = at - at % PART;
@@ -122,21 +156,46 @@ impl IncomingSnapshot {
                 .copy_from_slice(&chunk[(at - offset) as usize..][..length]);
             at += length as u64;
         }
-        // The last part waits for `finish`, so no work is spent on a small snapshot that is abandoned.
-        while self.released + PART < received.min(self.total_bytes) {
-            self.release_part();
-        }
     }
 
-    fn release_part(&mut self) {
-        if let Some((worker, part)) = self.worker.as_deref_mut().zip(self.parts.remove(&self.released)) {
-            match worker {
-                // If the thread has failed, `finish` reports why.
-                Worker::Thread { queue, .. } => drop(queue.send(part)),
-                Worker::Deferred { bytes, .. } => bytes.extend(part),
+    /// Passes on what has arrived before `received`. Returns false if that, or [`Self::finish`] once all has arrived, has to wait.
+    pub fn feed(&mut self, received: u64, may_wait: bool) -> bool {
+        self.may_wait = may_wait;
+        // The last part waits for the end, so no work is spent on a small snapshot that is abandoned.
+        while self.released + PART < received.min(self.total_bytes) {
+            if !self.release_part() {
+                return false;
             }
         }
+        may_wait || received < self.total_bytes || (self.release_part() && self.close())
+    }
+
+    fn release_part(&mut self) -> bool {
+        let Some(part) = self.parts.remove(&self.released) else {
+            self.released = self.total_bytes.min(self.released + PART);
+            return true;
+        };
+        // If the thread has failed, `finish` reports why.
+        match self.worker.as_deref_mut() {
+            Some(Worker::Thread { queue: Some(queue), .. }) if self.may_wait => drop(queue.send(part)),
+            Some(Worker::Thread { queue: Some(queue), .. }) => {
+                if let Err(TrySendError::Full(part)) = queue.try_send(part) {
+                    self.parts.insert(self.released, part);
+                    return false;
+                }
+            }
+            Some(Worker::Deferred { bytes, .. }) => bytes.extend(part),
+            _ => {}
+        }
         self.released += PART;
+        true
+    }
+
+    /// Ends the thread's input. Returns whether no thread is left to wait for.
+    fn close(&mut self) -> bool {
+        let Some(Worker::Thread { queue, thread }) = self.worker.as_deref_mut() else { return true };
+        *queue = None;
+        thread.as_ref().map_or(true, JoinHandle::is_finished)
     }
 
     /// Waits for the verified state. The caller must install it, and pass the bytes on to the storage.
@@ -166,7 +225,14 @@ impl IncomingSnapshot {
 impl Drop for IncomingSnapshot {
     fn drop(&mut self) {
         self.is_abandoned.store(true, Ordering::Relaxed);
-        self.join();
+        if self.may_wait || self.close() {
+            self.join();
+        } else if let Some(AssertUnwindSafe(Worker::Thread { thread: Ok(thread), .. })) = self.worker.take()
+            && let Ok(mut stragglers) = self.stragglers.0.lock()
+        {
+            stragglers.retain(|thread| !thread.is_finished());
+            stragglers.push(thread);
+        }
     }
 }
 

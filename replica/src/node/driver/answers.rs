@@ -68,6 +68,7 @@ impl<M: StateMachine> Driver<M> {
                     applied: self.timer.applied,
                     ..*self.replica.stages()
                 },
+                machine: self.replica.machine_load(),
                 answers: *self.replica.answers(),
                 lag_ops: members()
                     .map(|member| self.replica.lag_ops(member).filter(|_| counts(member)))

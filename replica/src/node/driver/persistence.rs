@@ -1,6 +1,5 @@
 //! Writes what must be stored before the replica continues: its metadata and, with durability `process`, drained log entries.
 
-use electrode::types::OpNumber;
 use electrode::{Event, Keeping};
 
 use super::inbox::Inbox;
@@ -8,9 +7,6 @@ use super::{Driver, DriverError};
 use crate::core::{About, Action, Replica};
 use crate::machine::StateMachine;
 use crate::storage::{KernelLog, Storage, StorageError};
-
-/// Ops that are applied between two looks at the clock.
-const STEP_OPS: u64 = 16;
 
 /// Takes what an endpoint hands over. A failure to keep it ends the replica.
 pub(super) struct EventSink<'a, M> {
@@ -26,27 +22,6 @@ impl<M: StateMachine> EventSink<'_, M> {
         match event {
             Event::Keep(keeping) => self.kept = self.keep(keeping),
             event => self.inbox.take(self.replica, self.now, event),
-        }
-    }
-
-    /// The same where nobody waits for it. One commit number may stand for thousands of ops: they are applied a few at a time.
-    /// Who catches up knows that number already, and applies each batch as it comes.
-    pub fn take_in_steps(&mut self, event: &Event<'_>, mut after_step: impl FnMut()) {
-        if let Event::Commit { view, commit } = *event {
-            while let step = OpNumber(self.replica.applied().0 + STEP_OPS)
-                && step < commit
-            {
-                self.take(&Event::Commit { view, commit: step });
-                if self.replica.applied() < step {
-                    break;
-                }
-                after_step();
-            }
-        }
-        let before = self.replica.applied();
-        self.take(event);
-        if self.replica.applied() > before {
-            after_step();
         }
     }
 
@@ -132,43 +107,5 @@ impl<M: StateMachine> Driver<M> {
         self.storage.end();
         self.storage.poll()?;
         Ok(log.close()?)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use electrode::types::{ReplicaId, View};
-
-    use super::*;
-    use crate::core::tests::{following, payload, set};
-    use crate::storage::MemoryStorage;
-
-    /// Steps in which a follower applies 20 batches of a step each, whose commit it hears of first or last.
-    fn steps(commit_first: bool) -> u64 {
-        let (mut replica, mut inbox) = (following(3), Inbox::default());
-        let mut storage = MemoryStorage::without_directory(ReplicaId(1), 0).storage;
-        let mut sink = EventSink {
-            replica: &mut replica,
-            storage: &mut *storage,
-            inbox: &mut inbox,
-            now: 0,
-            kept: Ok(()),
-        };
-        let (view, commit, command) = (View(0), OpNumber(20 * STEP_OPS), set("v"));
-        let payload = &payload(&[(1, 1, &command[..]); STEP_OPS as usize]);
-        let mut events: Vec<_> = (0..20)
-            .map(|at| (OpNumber(at * STEP_OPS + 1), OpNumber((at + 1) * STEP_OPS)))
-            .map(|(first, last)| Event::Logged { view, first, last, payload })
-            .collect();
-        events.insert(if commit_first { 0 } else { events.len() }, Event::Commit { view, commit });
-        let mut steps = 0;
-        events.iter().for_each(|event| sink.take_in_steps(event, || steps += 1));
-        assert_eq!(replica.applied(), commit);
-        steps
-    }
-
-    #[test]
-    fn who_catches_up_pauses_as_often_as_who_keeps_up() {
-        assert_eq!([steps(false), steps(true)], [20, 20]);
     }
 }

@@ -33,7 +33,7 @@ impl ReadCache {
             answers.keep(&message, &answer, Rests { on: 0, until: None });
             answers.allow_until(now + REFERS_NS, self.slept.ns);
         }
-        let times = (replica.lease_until(), replica.service().clock_ms());
+        let times = (replica.lease_until(), replica.applied_time_ms());
         if !replica.config().kernel_answers || times == self.times && !replica.has_news_for_kernel() {
             return;
         }

@@ -1,15 +1,17 @@
 //! Applies a changed key file, cluster.toml or DNS address to a running replica. A rejected file changes nothing.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::sync::oneshot;
 
 use super::Driver;
+use crate::client::queue::lock;
 use crate::config::group::Group;
 use crate::config::key_file::KeyIds;
 use crate::core::About;
-use crate::machine::StateMachine;
+use crate::machine::{StateMachine, message_of};
+use crate::node::app_thread::AppThread;
 use crate::node::key_source::KeySource;
 use crate::node::opening::pace;
 use crate::node::process::Reloads;
@@ -19,13 +21,17 @@ use crate::node::settings::{ReloadError, ReloadHook, SettingsSource};
 const REPORT_NS: u64 = 3_000_000_000;
 const REPORT_CHARS: usize = 400;
 
+/// The result for cluster.toml, and its text.
+type Report = (Result<Vec<String>, ReloadError>, String);
 type Waiter = oneshot::Sender<Result<Vec<String>, Arc<ReloadError>>>;
 
 #[derive(Default)]
 pub(crate) struct Reloader {
     keys: Option<KeySource>,
     settings: Option<Box<SettingsSource>>,
-    pub hook: Option<Box<ReloadHook>>,
+    pub hook: Option<Arc<Mutex<Box<ReloadHook>>>>,
+    /// A reload completes when the hook returns. The next one waits for that.
+    running_hook: Option<(AppThread<Option<String>>, Report, Vec<Waiter>)>,
     waiters: Vec<Waiter>,
     /// The key file's result and report, until cluster.toml has been read too.
     keys_result: Option<(Result<(), ReloadError>, String)>,
@@ -54,7 +60,13 @@ impl Reloader {
         Some(Reloads { said: self.last.said.chars().take(chars).collect(), ..self.last })
     }
 
-    fn finish(&mut self, mut result: Result<Vec<String>, ReloadError>, mut reports: Vec<String>, now: u64) {
+    fn finish(
+        &mut self,
+        mut result: Result<Vec<String>, ReloadError>,
+        mut reports: Vec<String>,
+        waiters: Vec<Waiter>,
+        now: u64,
+    ) {
         if let Some((keys, report)) = self.keys_result.take() {
             // Errors come first, because the status truncates the report.
             reports.insert(usize::from(keys.is_ok()), report);
@@ -64,7 +76,7 @@ impl Reloader {
         self.last = Reloads { count, refused: result.is_err(), said: reports.join("; ") };
         self.last_ns = now;
         let result = result.map_err(Arc::new);
-        self.waiters.drain(..).for_each(|waiter| _ = waiter.send(result.clone()));
+        waiters.into_iter().for_each(|waiter| _ = waiter.send(result.clone()));
     }
 }
 
@@ -83,10 +95,12 @@ impl<M: StateMachine> Driver<M> {
     }
 
     pub(super) fn poll_reload(&mut self) {
+        let is_free = !self.poll_hook();
         // One signal may request both files. Checking in this order keeps them in one reload.
-        let is_requested = self.reloader.settings.as_ref().is_some_and(|settings| settings.is_asked());
+        let is_requested =
+            is_free && self.reloader.settings.as_ref().is_some_and(|settings| settings.is_asked());
         if let Some((result, report)) =
-            self.reloader.keys.as_mut().and_then(|keys| keys.poll(&mut self.endpoint))
+            self.reloader.keys.as_mut().filter(|_| is_free).and_then(|keys| keys.poll(&mut self.endpoint))
         {
             self.report_reload(result.is_ok(), &report);
             self.reloader.keys_result = Some((result, report));
@@ -113,18 +127,44 @@ impl<M: StateMachine> Driver<M> {
             self.replica.set_pace(|config| pace(config, group));
             group.state_bytes_max.into_iter().for_each(|bytes| self.replica.set_state_bytes_max(bytes));
         }
-        let warning = self.reloader.hook.as_mut().and_then(|hook| hook(group));
-        let mut reports = vec![match &result {
+        let line = match &result {
             Ok(changes) if changes.is_empty() => "reloaded cluster.toml: nothing has changed".into(),
             Ok(changes) => format!("reloaded cluster.toml: {}", changes.join(", ")),
             Err(error) => format!("{error}. All settings are unchanged"),
-        }];
-        self.report_reload(result.is_ok(), &reports[0]);
+        };
+        let (report, group) = ((result, line), group.clone());
+        let waiters = std::mem::take(&mut self.reloader.waiters);
+        let Some(hook) = self.reloader.hook.clone() else {
+            return self.publish_reload(report, waiters, None);
+        };
+        match AppThread::spawn("electrode-reload".into(), move || lock(&hook)(&group)) {
+            Ok(thread) => self.reloader.running_hook = Some((thread, report, waiters)),
+            Err(error) => {
+                self.publish_reload(report, waiters, Some(format!("cannot run the reload hook: {error}")))
+            }
+        }
+    }
+
+    /// Returns whether the hook is still running.
+    fn poll_hook(&mut self) -> bool {
+        let Some((thread, ..)) = &mut self.reloader.running_hook else { return false };
+        let Some(outcome) = thread.join_within(Duration::ZERO) else { return true };
+        let warning = outcome
+            .unwrap_or_else(|panic| Some(format!("the reload hook panicked: {}", message_of(&*panic))));
+        if let Some((_, report, waiters)) = self.reloader.running_hook.take() {
+            self.publish_reload(report, waiters, warning);
+        }
+        false
+    }
+
+    fn publish_reload(&mut self, (result, line): Report, waiters: Vec<Waiter>, warning: Option<String>) {
+        self.report_reload(result.is_ok(), &line);
+        let mut reports = vec![line];
         if let Some(warning) = warning {
             self.report_reload(false, &warning);
             reports.push(format!("warning: {warning}"));
         }
-        self.reloader.finish(result, reports, self.endpoint.now_ns());
+        self.reloader.finish(result, reports, waiters, self.endpoint.now_ns());
     }
 
     /// Repeated warnings are not suppressed, because each follows a request.

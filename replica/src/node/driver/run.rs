@@ -7,14 +7,15 @@
 use std::borrow::BorrowMut;
 use std::os::fd::OwnedFd;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::handover::{POLL_INTERVAL, Shutdown};
-use super::{Driver, DriverError, io_error};
+use super::work::{Host, Work};
+use super::{Driver, DriverError, io_error, step};
 use crate::client::queue::lock;
 use crate::machine::StateMachine;
 
@@ -28,12 +29,20 @@ const CLOCK_SLACK: Duration = Duration::from_micros(100);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The result of running the driver, or its panic.
-type Outcome = std::thread::Result<Result<(), DriverError>>;
+pub(super) type Outcome = std::thread::Result<Result<(), DriverError>>;
 
-/// A driver, owned or borrowed, as its thread shares it with inline turns.
-struct Shared<D> {
+/// A driver, owned or borrowed, as its thread shares it with inline turns and the [standby](super::standby).
+pub(super) struct Shared<D> {
+    pub slot: Mutex<Slot<D>>,
+    /// The number of the job for which the driver's thread has unlocked the slot, or 0.
+    pub running_job: AtomicU64,
+    /// This job ends after its current call.
+    pub overdue_job: AtomicU64,
+}
+
+pub(super) struct Slot<D> {
     /// `None` once the loop has ended.
-    driver: Option<D>,
+    pub driver: Option<D>,
     /// When the driver's thread wakes by itself, if it is parked.
     parked_until: Option<Instant>,
     /// A failed inline turn ends the loop.
@@ -41,32 +50,83 @@ struct Shared<D> {
 }
 
 impl<D> Shared<D> {
-    fn new(driver: D) -> Mutex<Self> {
-        Mutex::new(Self { driver: Some(driver), parked_until: None, inline_failure: None })
+    fn new(driver: D) -> Self {
+        let slot = Mutex::new(Slot { driver: Some(driver), parked_until: None, inline_failure: None });
+        Self { slot, running_job: AtomicU64::new(0), overdue_job: AtomicU64::new(0) }
+    }
+
+    pub fn take(&self) -> D {
+        lock(&self.slot).driver.take().expect("taken once")
+    }
+
+    /// Runs steps until `control`, which is called before each, returns `None`. Otherwise it returns the longest sleep after that step.
+    pub fn run<M: StateMachine>(
+        &self,
+        control: &mut dyn FnMut(&mut Driver<M>) -> Option<Duration>,
+    ) -> Result<(), DriverError>
+    where
+        D: BorrowMut<Driver<M>>,
+    {
+        run_loop(Holder { shared: self, guard: None, jobs: 0 }, control)
+            .or_else(|error| error.map_or(Ok(()), Err))
     }
 }
 
-/// Runs steps until `control`, which is called before each, returns `None`. Otherwise it returns the longest sleep after that step.
-/// `readiness` is a copy of the endpoint's descriptor, if the driver may run inline.
+/// The lock of the driver's thread, which it releases for application code.
+struct Holder<'a, D> {
+    shared: &'a Shared<D>,
+    guard: Option<MutexGuard<'a, Slot<D>>>,
+    jobs: u64,
+}
+
+impl<D> Holder<'_, D> {
+    fn slot(&mut self) -> &mut Slot<D> {
+        self.guard.get_or_insert_with(|| lock(&self.shared.slot))
+    }
+}
+
+impl<M: StateMachine, D: BorrowMut<Driver<M>>> Host<M> for Holder<'_, D> {
+    /// `None` if the standby has ended the loop.
+    type Error = Option<DriverError>;
+
+    fn driver(&mut self) -> &mut Driver<M> {
+        self.slot().driver.as_mut().expect("only taken during a job or after the loop").borrow_mut()
+    }
+
+    fn run(&mut self, mut work: Work<M>) -> Result<Option<Work<M>>, Self::Error> {
+        self.jobs += 1;
+        self.shared.running_job.store(self.jobs, Ordering::Relaxed);
+        self.guard = None;
+        work.run_slice(&|| self.shared.overdue_job.load(Ordering::Relaxed) == self.jobs);
+        self.shared.running_job.store(0, Ordering::Relaxed);
+        if self.slot().driver.is_some() { Ok(Some(work)) } else { Err(None) }
+    }
+}
+
 fn run_loop<M: StateMachine>(
-    shared: &Mutex<Shared<impl BorrowMut<Driver<M>>>>,
-    readiness: Option<OwnedFd>,
+    mut holder: Holder<'_, impl BorrowMut<Driver<M>>>,
     control: &mut dyn FnMut(&mut Driver<M>) -> Option<Duration>,
-) -> Result<(), DriverError> {
-    let (mut guard, mut rung_at) = (lock(shared), None);
+) -> Result<(), Option<DriverError>> {
+    let (driver, mut rung_at) = (holder.driver(), None);
+    driver.replica.lend_jobs(true);
+    // A copy of the endpoint's descriptor, if the driver may run inline.
+    let readiness = driver.inbox.local.as_ref().map(|_| driver.endpoint.fd().try_clone_to_owned());
+    let readiness = readiness.transpose().map_err(io_error("dup"))?;
     loop {
-        let Shared { driver, parked_until, inline_failure } = &mut *guard;
-        let driver: &mut Driver<M> = driver.as_mut().expect("taken after the loop").borrow_mut();
-        if parked_until.take().is_some() {
+        let slot = holder.slot();
+        let (was_parked, inline_failure) = (slot.parked_until.take().is_some(), slot.inline_failure.take());
+        let driver = holder.driver();
+        if was_parked {
             driver.endpoint.wake_up();
             driver.unpark();
         }
-        if let Some(outcome) = inline_failure.take() {
-            return outcome.unwrap_or_else(|panic| resume_unwind(panic));
+        if let Some(outcome) = inline_failure {
+            return Ok(outcome.unwrap_or_else(|panic| resume_unwind(panic))?);
         }
         let Some(sleep_max) = control(driver) else { return Ok(()) };
         driver.poll_reload();
-        let Some((timeout, patience)) = driver.step()? else { continue };
+        let Some((timeout, patience)) = step(&mut holder)? else { continue };
+        let driver = holder.driver();
         let (timeout, local) = (timeout.min(sleep_max), &mut driver.inbox.local);
         if local.as_ref().is_some_and(|local| local.transport.was_rung()) {
             rung_at = Some(Instant::now());
@@ -74,23 +134,28 @@ fn run_loop<M: StateMachine>(
         let is_idle = local.as_mut().is_none_or(|local| local.consumer.park());
         if let Some((readiness, rung_at)) = readiness.as_ref().zip(rung_at) {
             let busy_poll = if rung_at.elapsed() > INLINE_PRIORITY { timeout } else { Duration::ZERO };
-            *parked_until = Some(Instant::now() + timeout);
-            if is_idle && driver.endpoint.prepare_to_sleep(busy_poll, patience)? {
-                drop(guard);
+            holder.slot().parked_until = Some(Instant::now() + timeout);
+            if is_idle
+                && holder
+                    .driver()
+                    .endpoint
+                    .prepare_to_sleep(busy_poll, patience)
+                    .map_err(DriverError::from)?
+            {
+                holder.guard = None;
                 sleep(readiness, timeout)?;
-                guard = lock(shared);
             }
         } else {
             // No thread has asked for the driver yet, so it need not be released.
             if is_idle {
-                driver.endpoint.wait(timeout, patience)?;
+                driver.endpoint.wait(timeout, patience).map_err(DriverError::from)?;
             }
             driver.unpark();
         }
     }
 }
 
-fn sleep(readiness: &OwnedFd, timeout: Duration) -> Result<(), DriverError> {
+pub(super) fn sleep(readiness: &OwnedFd, timeout: Duration) -> Result<(), DriverError> {
     let timeout = Timespec::try_from(timeout).expect("less than a second");
     match poll(&mut [PollFd::new(readiness, PollFlags::IN)], Some(&timeout)) {
         Ok(_) | Err(rustix::io::Errno::INTR) => Ok(()),
@@ -99,30 +164,27 @@ fn sleep(readiness: &OwnedFd, timeout: Duration) -> Result<(), DriverError> {
 }
 
 /// Runs a parked driver on this thread. Returns whether the driver's thread can stay parked.
-fn inline_turn<M: StateMachine>(shared: &mut Shared<Driver<M>>) -> bool {
-    let Shared { driver: Some(driver), parked_until: Some(until), inline_failure: None } = shared else {
+fn inline_turn<M: StateMachine>(slot: &mut Slot<Driver<M>>) -> bool {
+    let Slot { driver: Some(driver), parked_until: Some(until), inline_failure: None } = slot else {
         return false;
     };
     match catch_unwind(AssertUnwindSafe(|| driver.inline_steps(*until))) {
         Ok(Ok(is_done)) => return is_done,
-        failure => shared.inline_failure = Some(failure.map(|result| result.map(drop))),
+        failure => slot.inline_failure = Some(failure.map(|result| result.map(drop))),
     }
     false
 }
 
 impl<M: StateMachine> Driver<M> {
-    /// Runs the loop with inline turns, and returns the driver however the loop ends.
-    pub(crate) fn run_with(self, mut control: impl FnMut(&mut Self) -> Option<Duration>) -> (Self, Outcome) {
+    /// Enables inline turns.
+    pub(super) fn share(self) -> Arc<Shared<Self>> {
         let transport = self.inbox.local.as_ref().map(|local| local.transport.clone());
-        let readiness = transport.as_ref().map(|_| self.endpoint.fd().try_clone_to_owned());
         let shared = Arc::new(Shared::new(self));
         if let Some(transport) = transport {
             let shared = Arc::clone(&shared);
-            transport.lend(move || shared.try_lock().is_ok_and(|mut shared| inline_turn(&mut shared)));
+            transport.lend(move || shared.slot.try_lock().is_ok_and(|mut slot| inline_turn(&mut slot)));
         }
-        let run = || run_loop(&shared, readiness.transpose().map_err(io_error("dup"))?, &mut control);
-        let outcome = catch_unwind(AssertUnwindSafe(run));
-        (lock(&shared).driver.take().expect("taken once"), outcome)
+        shared
     }
 
     fn inline_steps(&mut self, parked_until: Instant) -> Result<bool, DriverError> {
@@ -141,7 +203,7 @@ impl<M: StateMachine> Driver<M> {
         Ok(false)
     }
 
-    fn unpark(&mut self) {
+    pub(super) fn unpark(&mut self) {
         self.inbox.local.iter_mut().for_each(|local| local.consumer.unpark());
     }
 
@@ -152,7 +214,9 @@ impl<M: StateMachine> Driver<M> {
 
     /// Like [`Self::run`], but threads that ring the local transport may run the driver inline.
     pub fn run_shared(self, stop: &Arc<AtomicBool>) -> Result<Self, DriverError> {
-        let (driver, outcome) = self.run_with(|_| (!stop.load(Ordering::Relaxed)).then_some(Duration::MAX));
+        let (shared, control) =
+            (self.share(), &mut |_: &mut Self| (!stop.load(Ordering::Relaxed)).then_some(Duration::MAX));
+        let (outcome, driver) = (catch_unwind(AssertUnwindSafe(|| shared.run(control))), shared.take());
         outcome.unwrap_or_else(|panic| resume_unwind(panic)).map(|()| driver)
     }
 
@@ -179,8 +243,7 @@ impl<M: StateMachine> Driver<M> {
         sleep_max: Duration,
         mut is_done: impl FnMut(&mut Self) -> bool,
     ) -> Result<(), DriverError> {
-        run_loop(&Shared::new(self), None, &mut |driver| {
-            (!stop.load(Ordering::Relaxed) && !is_done(driver)).then_some(sleep_max)
-        })
+        Shared::new(self)
+            .run(&mut |driver| (!stop.load(Ordering::Relaxed) && !is_done(driver)).then_some(sleep_max))
     }
 }

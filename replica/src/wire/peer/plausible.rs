@@ -17,6 +17,7 @@ impl PeerMessage {
     pub(crate) fn view(&self) -> Option<View> {
         match self {
             Self::NeedPrepares { view, .. }
+            | Self::Backlog { view, .. }
             | Self::Nack { view, .. }
             | Self::Stable { view, .. }
             | Self::Suspect { view }
@@ -67,6 +68,7 @@ impl PeerMessage {
             | Self::Recovery { view, .. } => views(view),
             Self::NeedPrepares { view, have: one, upto: other }
             | Self::GetState { view, after: one, upto: other } => views(view) && ops(one) && ops(other),
+            Self::Backlog { view, limit, .. } => views(view) && limit.as_ref().is_none_or(ops),
             Self::Nack { view, have, after, upto } => views(view) && ops(have) && ops(after) && ops(upto),
             Self::Stable { view, op } | Self::StateGone { view, oldest: op } => views(view) && ops(op),
             Self::DoViewChange { view, vote } | Self::DoViewChangeAmong { view, vote, .. } => {
@@ -98,6 +100,7 @@ mod tests {
             [
                 PeerMessage::NeedPrepares { view, have: op, upto: op },
                 PeerMessage::Nack { view, have: op, after: op, upto: op },
+                PeerMessage::Backlog { view, limit: Some(op), delay_ns: u64::MAX },
                 PeerMessage::Stable { view, op },
                 PeerMessage::DoViewChange {
                     view,

@@ -21,6 +21,7 @@ impl PeerMessage {
             | Self::NotNormal { .. }
             | Self::LogReport { .. }
             | Self::NeedPrepares { .. }
+            | Self::Backlog { .. }
             | Self::Nack { .. }
             | Self::GetState { .. }
             | Self::GetSnapshot { .. }

@@ -62,11 +62,12 @@ fn the_receiver_waits_for_the_state_machine() {
     let bytes = snapshot(2 * QUEUED_BYTES);
     let ((mut incoming, restored), mut received) = (start(OP, bytes.len()), 0);
     for chunk in bytes.chunks(30_000) {
-        incoming.write(received as u64, chunk, (received + chunk.len()) as u64);
+        incoming.write(received as u64, chunk);
+        incoming.feed((received + chunk.len()) as u64);
         received += chunk.len();
         assert!(received - restored.load(Ordering::SeqCst) <= QUEUED_BYTES + 3 * PART_BYTES);
     }
-    assert!(incoming.finish::<Counter>().unwrap().1 == bytes);
+    assert!(incoming.finish::<Counter>().unwrap().1 == bytes, true);
 }
 
 #[test]
@@ -75,7 +76,8 @@ fn chunks_may_overlap_and_come_in_any_order() {
         let (bytes, (mut incoming, _)) = (snapshot(length), start(OP, length));
         for offset in (0..length).step_by(999).rev().chain([0]) {
             let received = if offset == 0 { length as u64 } else { 0 };
-            incoming.write(offset as u64, &bytes[offset..length.min(offset + 1300)], received);
+            incoming.write(offset as u64, &bytes[offset..length.min(offset + 1300)]);
+            incoming.feed(received);
         }
         assert!(incoming.finish::<Counter>().unwrap().1 == bytes);
     }
@@ -83,10 +85,11 @@ fn chunks_may_overlap_and_come_in_any_order() {
 
 #[test]
 fn a_corrupt_or_mislabelled_snapshot_is_refused() {
-    let good = snapshot(3 * PART_BYTES);
+    let good = snapshot(3 * PART_BYTES, true);
     let refusal = |op, bytes: &[u8]| {
         let (mut incoming, _) = start(op, bytes.len());
-        incoming.write(0, bytes, bytes.len() as u64);
+        incoming.write(0, bytes);
+        incoming.feed(bytes.len() as u64, true);
         incoming.finish::<Counter>().map(drop).unwrap_err()
     };
     for (at, reason) in [
@@ -109,8 +112,9 @@ fn an_abandoned_snapshot_frees_its_state_machine() {
     let bytes = snapshot(3 * PART_BYTES);
     for received in [0, 2 * PART_BYTES, bytes.len()] {
         let (mut incoming, restored) = start(OP, bytes.len());
-        incoming.write(0, &bytes[..received], received as u64);
-        drop(incoming);
+        incoming.write(0, &bytes[..received]);
+        incoming.feed(received as u64);
+        drop(incoming, true);
         assert_eq!(Arc::strong_count(&restored), 1);
     }
 }
@@ -124,7 +128,8 @@ fn a_machine_that_may_share_state_sees_only_a_verified_snapshot_that_is_installe
         [(&good, true, true), (&good, false, false), (&corrupt, true, false)]
     {
         let (mut incoming, restored) = start_as(false, OP, bytes.len());
-        incoming.write(0, bytes, bytes.len() as u64);
+        incoming.write(0, bytes);
+        incoming.feed(bytes.len() as u64, true);
         assert_eq!(restored.load(Ordering::SeqCst), 0);
         let installed =
             is_finished.then_some(incoming).and_then(|incoming| incoming.finish::<Counter>().ok());

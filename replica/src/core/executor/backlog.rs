@@ -1,0 +1,174 @@
+//! Measures the state machine's speed, bounds the ops that wait for it, and reports when it is slow.
+//!
+//! A leader admits as many unapplied ops as it applies in a second. A follower that stays busy gives its leader a receive limit of
+//! twice as many. A view change can leave it with more. It then accepts one op for every two that it applies, so that a group
+//! whose quorum needs it keeps committing.
+
+use electrode::types::{OpNumber, View};
+
+use crate::core::config::ReplicaConfig;
+use crate::core::context::{Context, NEVER};
+use crate::core::news::{MachineCall, News};
+use crate::core::peers::Peers;
+use crate::core::state::State;
+use crate::wire::compat::REPORTS_BACKLOG;
+use crate::wire::peer::PeerMessage;
+
+const TARGET_NS: f64 = 1e9;
+const BACKLOG_OPS_MIN: u64 = 4;
+pub const BACKLOG_OPS_MAX: u64 = 1 << 16;
+/// The weight that earlier jobs keep in the estimate of the speed.
+const DECAY: f64 = 15.0 / 16.0;
+/// The first event about a backlog. The interval then doubles, up to [`EVENT_INTERVAL_NS`].
+const FIRST_EVENT_NS: u64 = 1_000_000_000;
+const EVENT_INTERVAL_NS: u64 = 60_000_000_000;
+
+/// A call that takes this long counts as hung.
+pub fn hang_timeout_ns(config: &ReplicaConfig) -> u64 {
+    config.leader_timeout_ns.saturating_mul(10)
+}
+
+/// How busy the state machine is.
+#[derive(Copy, Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct MachineLoad {
+    /// The total time in its calls.
+    pub busy_ns: u64,
+    /// The calls that took longer than a leader timeout, in the order of [`MachineCall::ALL`].
+    pub slow_calls: [u64; MachineCall::ALL.len()],
+    /// Whether the current call counts as hung.
+    pub is_hung: bool,
+}
+
+/// A period in which the state machine always had work.
+#[derive(Debug)]
+struct Busy {
+    since: u64,
+    report_at: u64,
+    event_at: u64,
+    /// The view of the last report as a follower, with the ends of the log and of the applied ops when the limit was last reset.
+    base: Option<(View, OpNumber, OpNumber)>,
+    is_reported: bool,
+}
+
+#[derive(Debug, Default)]
+pub struct Backlog {
+    busy: Option<Busy>,
+    running_since: Option<u64>,
+    /// The running job was counted as slow.
+    is_slow: bool,
+    last_job_ns: u64,
+    /// Decaying sums over the jobs that applied ops.
+    recent_ns: f64,
+    recent_ops: f64,
+    warn_at: [u64; MachineCall::ALL.len()],
+    load: MachineLoad,
+}
+
+impl Backlog {
+    pub fn on_started(&mut self, ctx: &Context) {
+        self.running_since = Some(ctx.now);
+        let (report_at, event_at) = (ctx.now + ctx.config.heartbeat_ns, ctx.now + FIRST_EVENT_NS);
+        self.busy.get_or_insert(Busy { since: ctx.now, report_at, event_at, base: None, is_reported: false });
+    }
+
+    pub fn on_finished(&mut self, now: u64, ops: u64) {
+        self.last_job_ns = self.running_ns(now);
+        (self.running_since, self.is_slow, self.load.is_hung) = (None, false, false);
+        self.load.busy_ns += self.last_job_ns;
+        if ops > 0 {
+            self.recent_ns = self.recent_ns * DECAY + self.last_job_ns as f64;
+            self.recent_ops = self.recent_ops * DECAY + ops as f64;
+        }
+    }
+
+    /// Everything that is committed is applied.
+    pub fn on_drained(&mut self, ctx: &mut Context, state: &State, peers: &Peers) {
+        if self.busy.take().is_some_and(|busy| busy.is_reported) {
+            send_report(ctx, state, peers, None, 0);
+        }
+    }
+
+    fn running_ns(&self, now: u64) -> u64 {
+        self.running_since.map_or(0, |since| now - since)
+    }
+
+    pub fn last_job_ns(&self) -> u64 {
+        self.last_job_ns
+    }
+
+    pub fn load(&self, now: u64) -> MachineLoad {
+        MachineLoad { busy_ns: self.load.busy_ns + self.running_ns(now), ..self.load }
+    }
+
+    fn ns_per_op(&self) -> f64 {
+        self.recent_ns / self.recent_ops.max(1.0)
+    }
+
+    /// How many unapplied ops a leader admits.
+    pub fn ops_max(&self) -> u64 {
+        ((TARGET_NS / self.ns_per_op()) as u64).clamp(BACKLOG_OPS_MIN, BACKLOG_OPS_MAX / 2)
+    }
+
+    /// Estimates the time until `op` is applied. A running call is assumed to take as long again.
+    pub fn delay_ns(&self, now: u64, state: &State, op: OpNumber) -> u64 {
+        let ops = op.0.saturating_sub(state.applied().0);
+        ((ops as f64 * self.ns_per_op()) as u64).saturating_add(self.running_ns(now))
+    }
+
+    pub fn deadline(&self) -> u64 {
+        self.busy.as_ref().map_or(NEVER, |busy| busy.report_at)
+    }
+
+    pub fn tick(&mut self, ctx: &mut Context, state: &State, peers: &Peers, call: MachineCall) {
+        if ctx.now < self.deadline() {
+            return;
+        }
+        self.check_call(ctx, call);
+        let (ops_max, delay_ns) = (2 * self.ops_max(), self.delay_ns(ctx.now, state, state.commit()));
+        let Some(busy) = &mut self.busy else { return };
+        (busy.report_at, busy.is_reported) = (ctx.now + (ctx.config.heartbeat_ns / 2).max(1), true);
+        let limit = state.is_follower().then(|| busy.receive_limit(state, ops_max));
+        send_report(ctx, state, peers, limit, delay_ns);
+        if ctx.now >= busy.event_at && state.applied() < state.commit() && !self.is_slow {
+            busy.event_at = ctx.now + (ctx.now - busy.since).min(EVENT_INTERVAL_NS);
+            ctx.report(News::Applying {
+                applied: state.applied(),
+                commit: state.commit(),
+                delay_ms: delay_ns / 1_000_000,
+            });
+        }
+    }
+
+    fn check_call(&mut self, ctx: &mut Context, call: MachineCall) {
+        let ns = self.running_ns(ctx.now);
+        if ns >= ctx.config.leader_timeout_ns && !std::mem::replace(&mut self.is_slow, true) {
+            self.load.slow_calls[call as usize] += 1;
+            if ctx.now >= self.warn_at[call as usize] {
+                self.warn_at[call as usize] = ctx.now + EVENT_INTERVAL_NS;
+                ctx.report(News::SlowCall { call, ms: ns / 1_000_000 });
+            }
+        }
+        if ns >= hang_timeout_ns(&ctx.config) && !std::mem::replace(&mut self.load.is_hung, true) {
+            ctx.report(News::HungCall { call, ms: ns / 1_000_000 });
+        }
+    }
+}
+
+impl Busy {
+    fn receive_limit(&mut self, state: &State, ops_max: u64) -> OpNumber {
+        self.base.take_if(|(view, ..)| *view != state.view());
+        let (_, last_op, applied) =
+            *self.base.get_or_insert((state.view(), state.last_op(), state.applied()));
+        OpNumber((state.applied().0 + ops_max).max(last_op.0 + (state.applied().0 - applied.0) / 2))
+    }
+}
+
+fn send_report(ctx: &mut Context, state: &State, peers: &Peers, limit: Option<OpNumber>, delay_ns: u64) {
+    if !state.has_log() {
+        return;
+    }
+    for to in peers.matching(|peer| peer.supports(REPORTS_BACKLOG)).without(ctx.config.me).iter() {
+        ctx.send(to, PeerMessage::Backlog { view: state.view(), limit, delay_ns });
+    }
+}

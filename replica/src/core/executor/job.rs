@@ -1,0 +1,204 @@
+//! One slice of work for the state machine. It needs nothing from the replica, so the replica can go on while it runs.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, Ordering};
+
+use bytes::Bytes;
+use electrode::types::OpNumber;
+
+use crate::core::action::{BatchFlaw, Fatal};
+use crate::core::log::LogEntry;
+use crate::core::news::MachineCall;
+use crate::core::service::Service;
+use crate::core::sessions::Caller;
+use crate::core::snapshot::Snapshot;
+use crate::digest::Chain;
+use crate::machine::StateMachine;
+use crate::wire::batch;
+
+/// A job ends once its results take this much.
+const RESULT_BYTES_MAX: usize = 4 << 20;
+/// After this many bytes of results that only the leader could send, the remaining reads go there without being executed.
+const WASTED_BYTES_MAX: usize = 1 << 20;
+
+#[derive(Copy, Clone, Debug, PartialEq, Eq)]
+pub enum ReadKind {
+    /// The leader has confirmed it. Only these results may need fragments.
+    Leader,
+    Quorum,
+    Stale,
+}
+
+/// A read that the applied state, or any later one, may answer.
+#[derive(Debug)]
+pub struct Read {
+    pub kind: ReadKind,
+    pub caller: Caller,
+    pub query: Bytes,
+    pub time_ms: u64,
+}
+
+#[derive(Copy, Clone, Debug)]
+pub struct SnapshotRequest {
+    /// The applied op at the time of the request. The snapshot may be later.
+    pub op: OpNumber,
+    pub in_parts: bool,
+}
+
+/// What a job has produced. The ranges refer to `bytes`.
+#[derive(Debug, Default)]
+pub struct Results {
+    /// Session, request and response. A duplicate has none.
+    pub writes: Vec<(u64, u64, Option<Range<usize>>)>,
+    pub reads: Vec<(Read, Option<Range<usize>>)>,
+    pub bytes: Vec<u8>,
+    pub snapshots: Vec<(SnapshotRequest, Snapshot)>,
+    pub cluster_id: Option<u64>,
+    pub failure: Option<Fatal>,
+}
+
+/// The call that a running job is in.
+#[derive(Clone, Debug, Default)]
+pub struct CurrentCall(Arc<AtomicU8>);
+
+impl CurrentCall {
+    pub fn set(&self, call: MachineCall) {
+        self.0.store(call as u8, Ordering::Relaxed);
+    }
+
+    pub fn get(&self) -> MachineCall {
+        MachineCall::ALL[usize::from(self.0.load(Ordering::Relaxed))]
+    }
+}
+
+#[derive(Debug)]
+pub struct Job<M> {
+    pub service: Service<M>,
+    pub applied: OpNumber,
+    pub call: CurrentCall,
+    pub(in crate::core) results: Results,
+    pub(super) commit: OpNumber,
+    /// The first one holds the op after `applied`.
+    pub(super) batches: VecDeque<LogEntry>,
+    pub(super) reads: VecDeque<Read>,
+    pub(super) snapshots: Vec<SnapshotRequest>,
+    /// A state that a snapshot has replaced. Freeing it takes time too.
+    pub(super) retired: Option<Service<M>>,
+    pub(super) keeps_responses: bool,
+    /// The longest result that needs no fragments.
+    pub(super) datagram_bytes: usize,
+    /// Reads and writes take turns, so that neither starves.
+    reads_first: bool,
+    /// A state machine may expect an empty buffer.
+    scratch: Vec<u8>,
+}
+
+impl<M: StateMachine> Job<M> {
+    pub(super) fn new(service: Service<M>) -> Self {
+        Self {
+            service,
+            applied: OpNumber(0),
+            call: CurrentCall::default(),
+            results: Results::default(),
+            commit: OpNumber(0),
+            batches: VecDeque::new(),
+            reads: VecDeque::new(),
+            snapshots: Vec::new(),
+            retired: None,
+            keeps_responses: false,
+            datagram_bytes: 0,
+            reads_first: false,
+            scratch: Vec::new(),
+        }
+    }
+
+    /// Asks `may_continue` before each read and op. What is left stays for the next job.
+    pub fn run(&mut self, may_continue: &mut impl FnMut() -> bool) {
+        self.call.set(MachineCall::Snapshot);
+        self.retired = None;
+        for request in self.snapshots.drain(..) {
+            self.results.snapshots.push((request, self.service.snapshot(self.applied)));
+        }
+        self.reads_first ^= true;
+        for reads in [self.reads_first, !self.reads_first] {
+            if reads { self.read(may_continue) } else { self.apply(may_continue) }
+        }
+    }
+
+    pub(in crate::core) fn read(&mut self, may_continue: &mut impl FnMut() -> bool) {
+        let Self { service, reads, results, scratch, .. } = self;
+        self.call.set(MachineCall::Read);
+        let mut wasted_bytes = 0;
+        while !reads.is_empty()
+            && results.bytes.len() < RESULT_BYTES_MAX
+            && may_continue()
+            && let Some(read) = reads.pop_front()
+        {
+            let is_leader = read.kind == ReadKind::Leader;
+            scratch.clear();
+            let is_answered = (is_leader || wasted_bytes <= WASTED_BYTES_MAX)
+                && (read.kind != ReadKind::Quorum || service.machine().ends_ms(&read.query).is_none())
+                && service.try_read_at(&read.query, read.time_ms, scratch)
+                && (is_leader || scratch.len() <= self.datagram_bytes);
+            wasted_bytes += if is_answered { 0 } else { scratch.len() };
+            results.reads.push((read, is_answered.then(|| append(&mut results.bytes, scratch))));
+        }
+    }
+
+    pub(in crate::core) fn apply(&mut self, may_continue: &mut impl FnMut() -> bool) {
+        self.call.set(MachineCall::Apply);
+        while self.applied < self.commit
+            && let Some(batch) = self.batches.pop_front()
+        {
+            self.results.failure = self.apply_batch(&batch, may_continue).err();
+            if self.applied < batch.last || self.results.failure.is_some() {
+                return self.batches.push_front(batch);
+            }
+        }
+    }
+
+    fn apply_batch(
+        &mut self,
+        batch: &LogEntry,
+        may_continue: &mut impl FnMut() -> bool,
+    ) -> Result<(), Fatal> {
+        let LogEntry { view, first, last, .. } = *batch;
+        let malformed = |flaw| Fatal::MalformedBatch { view, first, last, flaw };
+        let (time_ms, entries) = batch::open(&batch.payload).map_err(|error| malformed(error.into()))?;
+        for (op, entry) in (first.0..).map(OpNumber).zip(entries) {
+            let entry = entry.map_err(|error| malformed(error.into()))?;
+            if op > last {
+                return Err(malformed(BatchFlaw::Count));
+            } else if op <= self.applied {
+                continue;
+            } else if op > self.commit || self.results.bytes.len() >= RESULT_BYTES_MAX || !may_continue() {
+                return Ok(());
+            } else if op == OpNumber(1) {
+                let id = Chain::default()
+                    .word(time_ms)
+                    .word(entry.client)
+                    .word(entry.request)
+                    .bytes(entry.command);
+                self.results.cluster_id = Some(id.value().max(1));
+            }
+            let response = self
+                .service
+                .execute(op, time_ms, entry)
+                .map_err(|halt| Fatal::Halted { op, reason: halt.0 })?;
+            self.applied = op;
+            if self.keeps_responses && entry.is_last_part() {
+                let response = response.map(|response| append(&mut self.results.bytes, response));
+                self.results.writes.push((entry.client, entry.request, response));
+            }
+        }
+        if self.applied < last.min(self.commit) { Err(malformed(BatchFlaw::Count)) } else { Ok(()) }
+    }
+}
+
+#[inline]
+fn append(buffer: &mut Vec<u8>, bytes: &[u8]) -> Range<usize> {
+    buffer.extend_from_slice(bytes);
+    buffer.len() - bytes.len()..buffer.len()
+}

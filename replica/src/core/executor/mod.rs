@@ -1,0 +1,185 @@
+//! Owns the replicated state, and queues the work that runs application code: committed ops, reads and snapshots.
+//!
+//! By default the replica does this work within the input that causes it. A driver can instead take it as a [`Job`], run that
+//! elsewhere and return it. The state travels with the job, and the replica has only a [`Summary`] of it meanwhile.
+
+mod backlog;
+mod job;
+
+use std::collections::VecDeque;
+
+use electrode::types::OpNumber;
+
+use super::action::Action;
+use super::context::Context;
+use super::news::MachineCall;
+use super::service::Service;
+use super::sessions::Caller;
+use super::snapshot::Snapshot;
+use super::state::{Role, State};
+use crate::digest::Digest;
+use crate::machine::StateMachine;
+pub use backlog::{BACKLOG_OPS_MAX, Backlog, MachineLoad, hang_timeout_ns};
+use job::{CurrentCall, SnapshotRequest};
+pub use job::{Job, Read, ReadKind, Results};
+
+/// Batches in one job.
+const BATCHES_MAX: usize = 1024;
+
+/// What the replica needs to know about its state at any time.
+#[derive(Copy, Clone, Debug, Default)]
+pub struct Summary {
+    pub clock_ms: u64,
+    pub digest: Digest,
+    pub keys: u64,
+    pub state_bytes: u64,
+    pub client_sessions: u64,
+}
+
+impl Summary {
+    fn of(service: &Service<impl StateMachine>) -> Self {
+        Self {
+            clock_ms: service.clock_ms(),
+            digest: service.digest(),
+            keys: service.keys() as u64,
+            state_bytes: service.state_bytes(),
+            client_sessions: service.client_sessions() as u64,
+        }
+    }
+}
+
+#[derive(Debug)]
+pub struct Executor<M> {
+    /// `None` while it runs.
+    job: Option<Box<Job<M>>>,
+    summary: Summary,
+    call: CurrentCall,
+    snapshots: Vec<SnapshotRequest>,
+    /// A restored state that waits for the running job to end.
+    replacement: Option<Service<M>>,
+}
+
+impl<M: StateMachine> Executor<M> {
+    pub fn new(service: Service<M>) -> Self {
+        let job = Box::new(Job::new(service));
+        let (summary, snapshots, replacement) = Default::default();
+        Self { call: job.call.clone(), job: Some(job), summary, snapshots, replacement }
+    }
+
+    /// The state, unless a job is running.
+    #[inline]
+    pub fn service(&self) -> Option<&Service<M>> {
+        self.job.as_ref().map(|job| &job.service)
+    }
+
+    /// Like [`Self::service`], but includes a restored state that waits for the running job.
+    pub fn latest_service(&self) -> Option<&Service<M>> {
+        self.service().or(self.replacement.as_ref())
+    }
+
+    pub fn service_mut(&mut self) -> Option<&mut Service<M>> {
+        self.job.as_mut().map(|job| &mut job.service)
+    }
+
+    pub fn is_running(&self) -> bool {
+        self.job.is_none()
+    }
+
+    pub fn current_call(&self) -> MachineCall {
+        self.call.get()
+    }
+
+    pub fn summary(&self) -> Summary {
+        self.service().map_or(self.summary, Summary::of)
+    }
+
+    pub fn clock_ms(&self) -> u64 {
+        self.service().map_or(self.summary.clock_ms, Service::clock_ms)
+    }
+
+    /// The queue of reads, unless a job is running.
+    pub fn reads(&mut self) -> Option<(&mut VecDeque<Read>, &M)> {
+        self.job.as_mut().map(|job| (&mut job.reads, job.service.machine()))
+    }
+
+    pub fn queued_reads(&self) -> usize {
+        self.job.as_ref().map_or(0, |job| job.reads.len())
+    }
+
+    pub fn has_read(&self, caller: Caller) -> bool {
+        self.job.iter().flat_map(|job| &job.reads).any(|read| read.caller.id() == caller.id())
+    }
+
+    /// Leads to an [`Action::EncodeSnapshot`] of the applied state or a later one.
+    pub fn request_snapshot(&mut self, ctx: &mut Context, state: &State, in_parts: bool) {
+        match self.service().filter(|_| !ctx.lends_jobs) {
+            Some(service) => encode(ctx, service.snapshot(state.applied()), in_parts),
+            None => self.snapshots.push(SnapshotRequest { op: state.applied(), in_parts }),
+        }
+    }
+
+    /// Whether a job could start now and would have something to do.
+    #[inline]
+    pub fn has_work(&self, state: &State) -> bool {
+        let has_work = |job: &Job<M>| {
+            state.applied() < state.commit()
+                || !job.reads.is_empty()
+                || !self.snapshots.is_empty()
+                || job.retired.is_some()
+        };
+        self.job.as_deref().is_some_and(has_work) && state.role() != Role::Stopped
+    }
+
+    /// Gives the job the committed ops and the snapshot requests.
+    pub fn fill(&mut self, state: &State, datagram_bytes: impl FnOnce() -> usize) -> Option<&mut Job<M>> {
+        let job = self.job.as_deref_mut()?;
+        (job.applied, job.commit, job.keeps_responses) = (state.applied(), state.commit(), state.is_leader());
+        let queued = job.batches.back().map_or(job.applied, |batch| batch.last);
+        if queued < job.commit {
+            let committed =
+                state.log().entries_from(queued.next()).take_while(|batch| batch.first <= job.commit);
+            job.batches.extend(committed.take(BATCHES_MAX - job.batches.len()).cloned());
+        }
+        if !job.reads.is_empty() {
+            job.datagram_bytes = datagram_bytes();
+        }
+        job.snapshots.append(&mut self.snapshots);
+        Some(job)
+    }
+
+    pub fn lend(&mut self) -> Option<Box<Job<M>>> {
+        self.summary = self.summary();
+        self.job.take()
+    }
+
+    pub fn take_back(&mut self, ctx: &Context, state: &State, job: Box<Job<M>>) {
+        self.job = Some(job);
+        if let Some(service) = self.replacement.take() {
+            self.replace(ctx, state, service);
+        }
+    }
+
+    /// The last applied op and the results of the job that has just run.
+    pub fn outcome(&mut self) -> (OpNumber, &mut Results) {
+        let job = self.job.as_mut().expect("the job has ended");
+        (job.applied, &mut job.results)
+    }
+
+    /// Installs the restored state after `state.applied()`. A running job then has no results, and its snapshots are taken again.
+    pub fn replace(&mut self, ctx: &Context, state: &State, service: Service<M>) {
+        let Some(job) = &mut self.job else {
+            (self.summary, self.replacement) = (Summary::of(&service), Some(service));
+            return;
+        };
+        let results = std::mem::take(&mut job.results);
+        self.snapshots.extend(results.snapshots.iter().map(|(request, _)| *request));
+        job.batches.clear();
+        job.applied = state.applied();
+        job.retired = Some(std::mem::replace(&mut job.service, service)).filter(|_| ctx.lends_jobs);
+    }
+}
+
+pub fn encode(ctx: &mut Context, mut snapshot: Snapshot, in_parts: bool) {
+    snapshot.in_parts = in_parts;
+    ctx.push(Action::EncodeSnapshot(Box::new(snapshot)));
+}

@@ -1,0 +1,45 @@
+//! Requests that reach the leader while a job is running. Validating and deduplicating them needs the state.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use crate::core::sessions::Caller;
+
+const REQUESTS_MAX: usize = 1 << 15;
+const BYTES_MAX: usize = 64 << 20;
+
+#[derive(Debug, Default)]
+pub struct Deferred {
+    queue: VecDeque<(Caller, Vec<u8>)>,
+    /// The requests in the queue that still need a reply.
+    open: BTreeSet<(u64, u64)>,
+    bytes: usize,
+}
+
+impl Deferred {
+    /// Keeps one copy of each request. Returns false if the queue is full.
+    pub fn push(&mut self, caller: Caller, command: &[u8]) -> bool {
+        let has_room = self.queue.len() < REQUESTS_MAX && self.bytes + command.len() <= BYTES_MAX;
+        if has_room && self.open.insert(caller.id()) {
+            self.bytes += command.len();
+            self.queue.push_back((caller, command.to_vec()));
+        }
+        has_room
+    }
+
+    /// The job has answered an earlier copy.
+    #[inline]
+    pub fn discard(&mut self, caller: Caller) {
+        self.open.remove(&caller.id());
+    }
+
+    #[inline]
+    pub fn pop(&mut self) -> Option<(Caller, Vec<u8>)> {
+        loop {
+            let (caller, command) = self.queue.pop_front()?;
+            self.bytes -= command.len();
+            if self.open.remove(&caller.id()) {
+                return Some((caller, command));
+            }
+        }
+    }
+}

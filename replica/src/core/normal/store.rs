@@ -1,0 +1,103 @@
+//! Storing and compacting the log, in every role.
+//!
+//! Batches go to storage as they arrive. One sync covers all that arrived meanwhile, and one cumulative ack reports it.
+
+use bytes::Bytes;
+use electrode::types::OpNumber;
+
+use crate::core::log::LogEntry;
+use crate::core::snapshot::SnapshotStream;
+use crate::core::{Action, Replica, Role};
+use crate::machine::StateMachine;
+
+/// Decides when a snapshot replaces the stored log.
+#[derive(Debug, Default)]
+pub struct SnapshotTrigger {
+    /// Payload bytes stored since the last snapshot.
+    bytes: u64,
+    /// The snapshot that is being written, and how many of those bytes it replaces.
+    pending: Option<(OpNumber, u64)>,
+}
+
+impl<M: StateMachine> Replica<M> {
+    pub(super) fn store(&mut self, entry: LogEntry) {
+        let Self { ctx, state, snapshot_trigger: trigger, .. } = self;
+        if !ctx.config.durable {
+            return;
+        }
+        trigger.bytes += entry.payload.len() as u64;
+        ctx.push(Action::LogAppend(entry));
+        if trigger.bytes >= ctx.config.snapshot_bytes
+            && trigger.pending.is_none()
+            && self.donor.may_encode(ctx, state)
+        {
+            trigger.pending = Some((state.applied(), trigger.bytes));
+            self.executor.request_snapshot(ctx, state, false);
+        }
+    }
+
+    /// Storage holds the whole log. It counts towards the next snapshot, or frequent restarts would let it grow for ever.
+    pub(in crate::core) fn on_log_stored(&mut self) {
+        self.state.mark_durable(self.state.last_op());
+        self.snapshot_trigger =
+            SnapshotTrigger { bytes: self.state.log().payload_bytes() as u64, pending: None };
+    }
+
+    /// Everything up to `op` is on disk.
+    pub fn on_durable(&mut self, now: u64, op: OpNumber) {
+        self.ctx.advance(now);
+        let op = op.min(self.state.last_op());
+        if op > self.state.stored_op() {
+            self.state.mark_durable(op);
+            match self.state.role() {
+                Role::Follower => self.ctx.push(Action::Acknowledge { op }),
+                Role::Leader => self.commit_as_leader(),
+                _ => {}
+            }
+        }
+    }
+
+    /// The snapshot of the state after `op` is encoded.
+    pub fn on_snapshot(&mut self, now: u64, op: OpNumber, bytes: Bytes) {
+        self.on_snapshot_stream(now, op, SnapshotStream::whole(&bytes));
+        if self.snapshot_trigger.pending.is_some_and(|(pending, _)| op >= pending) {
+            self.ctx.push(Action::StoreSnapshot { op, bytes });
+            self.on_snapshot_stored(op);
+        }
+    }
+
+    /// The encoder has started the snapshot of the state after `op`, for one reader.
+    pub fn on_snapshot_stream(&mut self, now: u64, op: OpNumber, bytes: SnapshotStream) {
+        self.ctx.advance(now);
+        self.donor.on_stream(now, op, bytes);
+    }
+
+    /// The newest snapshot on disk is that of `op`.
+    pub fn on_snapshot_stored(&mut self, op: OpNumber) {
+        if let Some((_, bytes)) = self.snapshot_trigger.pending.take_if(|(pending, _)| op >= *pending) {
+            self.snapshot_trigger.bytes -= bytes;
+        }
+    }
+
+    /// The state machine could not write the requested snapshots. The replica tries again later.
+    pub fn on_snapshot_failed(&mut self, now: u64) {
+        self.ctx.advance(now);
+        self.donor.on_encoding_failed(now);
+        self.snapshot_trigger.pending = None;
+    }
+
+    /// Drops the log up to `stable`, and beyond that as far as its size limit requires.
+    pub(in crate::core) fn compact_log(&mut self, stable: OpNumber) {
+        self.state.compact(stable, 0);
+        if self.state.log().payload_bytes() > self.ctx.config.log_bytes_max {
+            let state_bytes_max = self.state_bytes_max().unwrap_or(0);
+            self.donor.limit_log(
+                &self.ctx,
+                &mut self.state,
+                &self.peers,
+                self.executor.summary().state_bytes,
+                state_bytes_max,
+            );
+        }
+    }
+}

@@ -1,0 +1,164 @@
+//! A state machine that lags behind the commits, in virtual time.
+
+use super::network::Network;
+use super::*;
+
+const TICK_NS: u64 = 5 * MS;
+
+/// Each member applies `ops_per_tick`, and hangs with 0.
+struct Group {
+    network: Network,
+    ops_per_tick: [u64; 3],
+    running: [Option<Box<Job<Store>>>; 3],
+    clients: u64,
+}
+
+impl Group {
+    fn new(ops_per_tick: [u64; 3]) -> Self {
+        let mut network = Network::new(3, 0);
+        network.run(100);
+        Self { network, ops_per_tick, running: Default::default(), clients: 0 }
+    }
+
+    fn run(&mut self, ms: u64, writes_per_tick: u64) {
+        for _ in 0..ms * MS / TICK_NS {
+            let now = self.network.now;
+            for (index, replica) in self.network.replicas.iter_mut().enumerate() {
+                replica.lend_jobs(false);
+                let mut ops = 0..self.ops_per_tick[index];
+                if let Some(mut job) = self.running[index].take_if(|_| !ops.is_empty()) {
+                    job.run(&mut || ops.next().is_some());
+                    replica.finish_job(now, job);
+                }
+                for _ in 0..if replica.is_leading() { writes_per_tick } else { 0 } {
+                    self.clients += 1;
+                    ask(replica, now, self.clients, 1, &set("v"));
+                }
+                if replica.has_job() {
+                    self.running[index] = replica.start_job(now);
+                }
+            }
+            self.network.run(TICK_NS / MS);
+        }
+    }
+
+    fn backlog(&self, member: usize) -> u64 {
+        let replica = &self.network.replicas[member];
+        replica.log().last_op().0 - replica.applied().0
+    }
+
+    /// The members that have emitted a matching event, in order.
+    fn reporters(&self, matches: impl Fn(&News) -> bool) -> Vec<u8> {
+        let events = self
+            .network
+            .history
+            .iter()
+            .filter(|(_, action)| matches!(action, Action::Say(event) if matches(event)));
+        events.map(|(member, _)| member.0).collect()
+    }
+
+    fn leaders(&self) -> Vec<u8> {
+        self.reporters(|event| matches!(event, News::Leads { .. }))
+    }
+}
+
+#[test]
+fn an_overloaded_leader_bounds_its_backlog_and_stays_in_office() {
+    let mut group = Group::new([1; 3]);
+    group.run(5000, 10);
+    assert_eq!(group.leaders(), [0]);
+    assert!((150..=201).contains(&group.backlog(0)), "a second of work: {}", group.backlog(0));
+    let status = group.network.leader().status();
+    assert!(status.applied > op(950) && status.counters.requests_try_again > 0, "{status:?}");
+}
+
+#[test]
+fn a_member_with_a_backlog_passes_its_view_on() {
+    for (ops_per_tick, next) in [([100, 1, 100], 2), ([100, 1, 1], 1), ([100; 3], 1)] {
+        let mut group = Group::new(ops_per_tick);
+        group.run(500, 10);
+        group.network.down = ReplicaSet::EMPTY.with(id(0));
+        group.run(400, 0);
+        assert_eq!(group.leaders(), [0, next], "{ops_per_tick:?}");
+    }
+}
+
+#[test]
+fn a_leader_steps_down_only_when_it_hangs_and_another_does_not() {
+    for (ops_per_tick, leaders) in [([0, 9, 9], &[0, 1][..]), ([0; 3], &[0, 1, 2])] {
+        let mut group = Group::new(ops_per_tick);
+        group.run(2900, 1);
+        assert_eq!(group.leaders(), [0]);
+        assert_eq!(group.reporters(|event| matches!(event, News::SlowCall { .. })), [0]);
+        group.run(12_000, 0);
+        assert_eq!(group.leaders(), leaders);
+    }
+}
+
+#[test]
+fn a_replay_takes_one_view_and_reports_its_progress() {
+    let mut group = Group::new([0; 3]);
+    group.run(5, 1000);
+    group.run(100, 0);
+    (0..3).for_each(|member| group.network.restart(member));
+    (group.running, group.ops_per_tick) = (Default::default(), [1; 3]);
+    group.run(6000, 0);
+    assert_eq!(group.leaders(), [0, 1]);
+    assert!(group.network.replicas.iter().all(|replica| replica.applied() > op(1000)));
+    assert!(group.reporters(|event| matches!(event, News::Applying { .. })).contains(&1));
+}
+
+#[test]
+fn a_follower_with_too_large_a_backlog_accepts_half_of_what_it_applies() {
+    let mut group = Group::new([1000, 1000, 1]);
+    let limit = |group: &Group| {
+        let limits = group.network.history.iter().filter_map(|(from, action)| match action {
+            Action::Send { message: PeerMessage::Backlog { limit, .. }, .. } if *from == id(2) => {
+                Some(*limit)
+            }
+            _ => None,
+        });
+        limits.rev().map(|limit| limit.map(|limit| limit.0)).next().unwrap()
+    };
+    group.run(5, 1000);
+    group.run(2000, 0);
+    assert!((1180..1200).contains(&limit(&group).unwrap()), "{:?}", limit(&group));
+    group.run(4000, 0);
+    assert_eq!(limit(&group), None);
+}
+
+#[test]
+fn a_leader_sends_nothing_beyond_a_limit_until_it_expires() {
+    let mut leader = leading(3);
+    from(&mut leader, 0, 2, PeerMessage::Backlog { view: View(0), limit: Some(op(1)), delay_ns: 0 });
+    for (number, targets) in [(1, 0b110), (2, 0b010)] {
+        ask(&mut leader, 0, number, 1, &set("v"));
+        drain(&mut leader);
+        assert_eq!(leader.prepare_targets(op(number)).mask(), targets);
+        ReplicaSet::from_mask(targets).iter().for_each(|member| leader.on_acked(member, op(number)));
+        leader.on_quorum(0, op(number));
+    }
+    for ms in 1..=300 {
+        leader.on_tick(ms * MS);
+        assert_eq!(resends(&drain(&mut leader)).contains(&(2, 0b100)), ms == 300, "{ms}");
+    }
+}
+
+#[test]
+fn a_slow_read_runs_once_despite_retries() {
+    let mut leader = leading(3);
+    leader.lend_jobs(false);
+    ask(&mut leader, 0, 1, READ | 1, &get());
+    drain(&mut leader);
+    leader.on_quorum(0, op(1));
+    let (mut now, mut actions) = (0, Vec::new());
+    while leader.has_job() {
+        let mut job = leader.start_job(now).unwrap();
+        job.run(&mut || true);
+        now += 100 * MS;
+        ask(&mut leader, now, 1, READ | 1, &get());
+        leader.finish_job(now, job);
+        actions.extend(drain(&mut leader));
+    }
+    assert_eq!((replies(&actions).len(), leader.status().counters.reads), (1, 1));
+}

@@ -1,0 +1,56 @@
+//! For simulations: a state machine whose calls take virtual time.
+
+use std::time::Duration;
+
+use electrode::Patience;
+
+use super::work::{Host, Work};
+use super::{Driver, DriverError, step};
+use crate::machine::StateMachine;
+
+/// The running job, and when it ends.
+pub(super) type Running<M> = Option<(Work<M>, u64)>;
+
+struct SlowHost<'a, M> {
+    driver: &'a mut Driver<M>,
+    calls: u32,
+    job_ns: u64,
+}
+
+impl<M: StateMachine> Host<M> for SlowHost<'_, M> {
+    type Error = DriverError;
+
+    fn driver(&mut self) -> &mut Driver<M> {
+        self.driver
+    }
+
+    fn run(&mut self, mut work: Work<M>) -> Result<Option<Work<M>>, DriverError> {
+        let mut calls = 0..self.calls;
+        work.job.run(&mut || calls.next().is_some());
+        if self.job_ns == 0 {
+            return Ok(Some(work));
+        }
+        self.driver.running = Some((work, self.driver.endpoint.now_ns() + self.job_ns));
+        Ok(None)
+    }
+}
+
+impl<M: StateMachine> Driver<M> {
+    /// Like [`Self::step`], but a job that starts now makes at most `calls` calls and takes `job_ns`.
+    pub fn step_slowly(
+        &mut self,
+        calls: u32,
+        job_ns: u64,
+    ) -> Result<Option<(Duration, Patience)>, DriverError> {
+        self.replica.lend_jobs(false);
+        let now = self.endpoint.now_ns();
+        if let Some((work, _)) = self.running.take_if(|(_, end)| now >= *end) {
+            self.finish_work(work);
+            self.act()?;
+        }
+        let sleep = step(&mut SlowHost { driver: self, calls, job_ns })?;
+        let until_end =
+            self.running.as_ref().map_or(Duration::MAX, |(_, end)| Duration::from_nanos(end - now));
+        Ok(sleep.map(|(timeout, patience)| (timeout.min(until_end), patience)))
+    }
+}

@@ -1,0 +1,105 @@
+//! Keeps the protocol running during a long call of the application.
+//!
+//! A hand-off to an apply thread would cost more than a round over the fast path. So the driver's thread runs application code itself,
+//! but unlocks the driver for that time. The standby thread takes over the steps if it finds the same job running twice in a row.
+
+use std::os::fd::OwnedFd;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use super::run::{Outcome, Shared, sleep};
+use super::{Driver, DriverError, io_error};
+use crate::client::queue::belong_to;
+use crate::core::hang_timeout_ns;
+use crate::machine::StateMachine;
+use crate::node::app_thread::AppThread;
+
+/// The standby arms no doorbells, so it polls at least this often while it drives.
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
+/// A reload may shorten the heartbeat interval, so a long one does not lengthen the checks.
+const CHECK_INTERVAL_MAX: Duration = Duration::from_millis(25);
+
+impl<M: StateMachine> Driver<M> {
+    /// Runs the loop on a new thread, with this one as its standby. When it ends, `close` gets the driver, even during a job.
+    /// This then waits for that job, unless it hangs.
+    pub(crate) fn run_with_standby(
+        self,
+        control: impl Fn(&mut Self) -> Option<Duration> + Clone + Send + 'static,
+        close: impl FnOnce(Self, Outcome),
+    ) {
+        let config = self.replica.config();
+        let name = format!("electrode-node-{}", config.me);
+        let interval = Duration::from_nanos(config.heartbeat_ns / 2).clamp(POLL_INTERVAL, CHECK_INTERVAL_MAX);
+        let (readiness, standby) = (self.endpoint.fd().try_clone_to_owned(), std::thread::current().id());
+        let shared = self.share();
+        let (its_shared, mut its_control) = (Arc::clone(&shared), control.clone());
+        let run = move || {
+            belong_to(standby);
+            its_shared.run(&mut its_control)
+        };
+        let (readiness, mut thread) = match readiness.and_then(|fd| Ok((fd, AppThread::spawn(name, run)?))) {
+            Ok(started) => started,
+            Err(error) => {
+                return close(shared.take(), Ok(Err(io_error("starting the node's thread")(error))));
+            }
+        };
+        let mut seen = 0;
+        let (driver, outcome) = loop {
+            if let Some(outcome) = thread.join_within(interval) {
+                break (shared.take(), outcome);
+            }
+            let job = shared.running_job.load(Ordering::Relaxed);
+            if std::mem::replace(&mut seen, job) == job
+                && job != 0
+                && let Some(ended) = stand_in(&shared, job, &readiness, &mut &control)
+            {
+                break ended;
+            }
+        };
+        let wait_ns =
+            if driver.replica.machine_load().is_hung { 0 } else { hang_timeout_ns(driver.replica.config()) };
+        close(driver, outcome);
+        thread.join_within(Duration::from_nanos(wait_ns));
+    }
+
+    /// Returns how long to sleep, or `None` to stop.
+    fn standby_step(
+        &mut self,
+        control: &mut dyn FnMut(&mut Self) -> Option<Duration>,
+    ) -> Result<Option<Duration>, DriverError> {
+        // This consumes a late ring, which would keep the descriptor readable.
+        self.inbox.local.iter_mut().for_each(|local| _ = local.consumer.park());
+        self.unpark();
+        self.endpoint.wake_up();
+        let Some(sleep_max) = control(self) else { return Ok(None) };
+        self.poll_reload();
+        let timeout = self.step()?.map_or(Duration::ZERO, |(timeout, _)| timeout);
+        self.endpoint.flush()?;
+        Ok(Some(timeout.min(sleep_max).min(POLL_INTERVAL)))
+    }
+}
+
+/// Drives until `job` ends. Returns the driver if the loop ends first.
+fn stand_in<M: StateMachine>(
+    shared: &Shared<Driver<M>>,
+    job: u64,
+    readiness: &OwnedFd,
+    control: &mut dyn FnMut(&mut Driver<M>) -> Option<Duration>,
+) -> Option<(Driver<M>, Outcome)> {
+    shared.overdue_job.store(job, Ordering::Relaxed);
+    let is_running = || shared.running_job.load(Ordering::Relaxed) == job;
+    // The driver's thread may sleep with the lock, so this must not wait for it.
+    while is_running() {
+        let mut slot = shared.slot.try_lock().ok().filter(|_| is_running())?;
+        let driver = slot.driver.as_mut()?;
+        let timeout = match catch_unwind(AssertUnwindSafe(|| driver.standby_step(control))) {
+            Ok(Ok(Some(timeout))) => timeout,
+            outcome => return slot.driver.take().zip(Some(outcome.map(|result| result.map(drop)))),
+        };
+        drop(slot);
+        sleep(readiness, timeout).ok()?;
+    }
+    None
+}

@@ -1,0 +1,178 @@
+//! Runs application code in slices, between the other parts of a step.
+
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::time::{Duration, Instant};
+
+use electrode::courtesy::Courtesy;
+use electrode::types::OpNumber;
+
+use super::{Driver, DriverError};
+use crate::core::{Job, MachineCall};
+use crate::machine::StateMachine;
+use crate::node::inspect::{LocalState, Task};
+
+/// No further call starts after this time.
+const SLICE: Duration = Duration::from_millis(5);
+/// Calls between two readings of the clock, at most.
+const CALLS_PER_CHECK: u32 = 16;
+/// Jobs between two sends, at most: committed ops release reads and wake tasks.
+const JOBS_MAX: usize = 3;
+
+/// Decides how a driver's work runs.
+pub(super) trait Host<M> {
+    type Error: From<DriverError>;
+
+    fn driver(&mut self) -> &mut Driver<M>;
+
+    /// Returns `None` if the work goes on after this call.
+    fn run(&mut self, work: Work<M>) -> Result<Option<Work<M>>, Self::Error>;
+}
+
+impl<M: StateMachine> Host<M> for Driver<M> {
+    type Error = DriverError;
+
+    fn driver(&mut self) -> &mut Self {
+        self
+    }
+
+    fn run(&mut self, mut work: Work<M>) -> Result<Option<Work<M>>, DriverError> {
+        work.run_slice(&|| false);
+        Ok(Some(work))
+    }
+}
+
+/// Runs one slice, if there is work. Returns whether it took its whole time.
+pub(super) fn run_work<M: StateMachine, H: Host<M>>(host: &mut H) -> Result<bool, H::Error> {
+    let Some(work) = host.driver().start_work() else { return Ok(false) };
+    Ok(host.run(work)?.is_some_and(|work| host.driver().finish_work(work)))
+}
+
+/// Runs the pending work, executes the replica's actions and sends.
+pub(super) fn work_and_send<M: StateMachine, H: Host<M>>(host: &mut H) -> Result<(), H::Error> {
+    for _ in 0..JOBS_MAX {
+        let (was_slow, driver) = (run_work(host)?, host.driver());
+        driver.act()?;
+        if was_slow || !driver.has_work() {
+            break;
+        }
+    }
+    Ok(host.driver().send()?)
+}
+
+/// A job of the replica, or tasks that borrow its state.
+pub(super) struct Work<M> {
+    pub job: Box<Job<M>>,
+    tasks: Vec<(Task, MachineCall)>,
+    is_loaded: bool,
+    started_ns: u64,
+    /// Nobody waits for a follower whose kernel acknowledges, so it offers the CPU to other threads.
+    courtesy: Option<Courtesy>,
+    outcome: std::thread::Result<()>,
+}
+
+impl<M: StateMachine> Work<M> {
+    /// Makes at least one call.
+    #[inline(never)]
+    pub fn run_slice(&mut self, is_overdue: &dyn Fn() -> bool) {
+        let Self { job, tasks, is_loaded, courtesy, .. } = self;
+        let (mut calls, mut is_over, start) = (0u32, false, Instant::now());
+        let mut may_continue = || {
+            if calls == 1 || (calls > 0 && calls.is_multiple_of(CALLS_PER_CHECK)) {
+                courtesy.iter_mut().for_each(Courtesy::after_step);
+                is_over = start.elapsed() >= SLICE;
+            }
+            calls += 1;
+            calls == 1 || !(is_over || is_overdue())
+        };
+        self.outcome = catch_unwind(AssertUnwindSafe(|| {
+            if tasks.is_empty() {
+                return job.run(&mut may_continue);
+            }
+            let state = LocalState::new(job.service.machine(), job.applied.0, *is_loaded);
+            tasks.retain_mut(|(task, call)| {
+                job.call.set(*call);
+                task(state).is_pending()
+            });
+        }));
+    }
+}
+
+/// The closures that wait for the local state.
+#[derive(Default)]
+pub(crate) struct Tasks {
+    new: Vec<(Task, MachineCall)>,
+    waiting: Vec<(Task, MachineCall)>,
+    /// The applied op that the waiting ones have seen, and whether the state was loaded.
+    seen: (OpNumber, bool),
+    /// Tasks added since then. Cancelled ones end when they are polled, so an idle state needs a poll now and then too.
+    added: usize,
+    /// Tasks and jobs take turns.
+    ran_last: bool,
+}
+
+impl Tasks {
+    fn are_due(&self, state: (OpNumber, bool)) -> bool {
+        !self.new.is_empty() || (!self.waiting.is_empty() && self.seen != state)
+    }
+
+    fn take_due(&mut self, state: (OpNumber, bool)) -> Vec<(Task, MachineCall)> {
+        self.added += self.new.len();
+        if std::mem::replace(&mut self.seen, state) == state && 2 * self.added < self.waiting.len() {
+            return std::mem::take(&mut self.new);
+        }
+        self.added = 0;
+        self.waiting.append(&mut self.new);
+        std::mem::take(&mut self.waiting)
+    }
+}
+
+impl<M: StateMachine> Driver<M> {
+    pub(crate) fn add_task(&mut self, task: Task, call: MachineCall) {
+        self.tasks.new.push((task, call));
+    }
+
+    fn local_progress(&self) -> (OpNumber, bool) {
+        (self.replica.applied(), self.replica.is_state_loaded())
+    }
+
+    pub(super) fn has_work(&self) -> bool {
+        self.replica.has_job()
+            || (self.tasks.are_due(self.local_progress()) && !self.replica.is_job_running())
+    }
+
+    pub(super) fn start_work(&mut self) -> Option<Work<M>> {
+        if !self.has_work() {
+            return None;
+        }
+        let (progress, started_ns) = (self.local_progress(), self.endpoint.now_ns());
+        self.tasks.ran_last =
+            self.tasks.are_due(progress) && !(self.tasks.ran_last && self.replica.has_job());
+        let job = self.replica.start_job(started_ns)?;
+        let mut tasks = Vec::new();
+        if self.tasks.ran_last {
+            self.publish();
+            tasks = self.tasks.take_due(progress);
+        }
+        let Self { endpoint, replica, .. } = self;
+        let kernel_acks = endpoint.logs_in_kernel() && (!replica.config().durable || endpoint.keeps_log());
+        let courtesy = (kernel_acks && !replica.is_leading()).then(Courtesy::default);
+        Some(Work { job, tasks, is_loaded: progress.1, started_ns, courtesy, outcome: Ok(()) })
+    }
+
+    /// Returns whether the work has used up its slice. Resumes a panic of the application.
+    pub(super) fn finish_work(&mut self, mut work: Work<M>) -> bool {
+        let now = self.endpoint.now_ns();
+        let was_slow = Duration::from_nanos(now - work.started_ns) >= SLICE;
+        if was_slow {
+            self.read_clocks();
+        }
+        self.offers += work.courtesy.map_or(0, |courtesy| courtesy.offers());
+        self.tasks.waiting.append(&mut work.tasks);
+        self.replica.finish_job(now, work.job);
+        work.outcome.unwrap_or_else(|panic| resume_unwind(panic));
+        // The invalidations are part of the state, which the next job takes away (L14).
+        self.read_cache.update(&mut self.endpoint, &mut self.replica, now);
+        self.read();
+        was_slow
+    }
+}
