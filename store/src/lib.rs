@@ -32,6 +32,7 @@ mod execute;
 pub mod gathering;
 mod key;
 pub mod outcome;
+mod pair_map;
 mod pairs;
 mod pattern;
 mod repeats;

@@ -9,8 +9,9 @@ use std::sync::Arc;
 use electrode_replica::digest::Chain;
 
 use super::databases::{DATABASES, database_of};
-use super::key::{self, Key, Name};
-use super::space::{PairMap, Space};
+use super::key::{self, Name};
+use super::pair_map::PairMap;
+use super::space::Space;
 use super::watches::Watches;
 
 /// Pairs that one command drops at most because their deadline has come. It brings at most one deadline, so
@@ -142,7 +143,7 @@ impl KvStore {
 
     /// What a key holds, unless its deadline has come.
     pub fn get(&self, key: &[u8]) -> Option<&Pair> {
-        let pair = self.space(database_of(key).0)?.pairs.get(&Name::new(key))?;
+        let (_, pair) = self.space(database_of(key).0)?.pairs.get(Name::new(key))?;
         self.is_there(pair).then_some(pair)
     }
 
@@ -191,13 +192,10 @@ impl KvStore {
             self.watches.note_database(database);
             let clock_ms = self.clock_ms;
             let is_live = |pair: &Pair| pair.deadline_ms.is_none_or(|at| at > clock_ms);
-            let has_live_key = |hash| {
-                let next = space.pairs.get_next(&Name::before(hash));
-                next.is_some_and(|(key, pair)| key.hash() == hash && is_live(pair))
-            };
+            let has_live_key = |hash| space.pairs.get_by_hash(hash).is_some_and(is_live);
             // Walk the smaller set, so that repeated flushes in one transaction stay cheap.
             if space.pairs.len() < self.watches.key_count() {
-                let hashes = space.pairs.keys().map(Key::hash);
+                let hashes = space.pairs.iter().map(|(key, _)| key.hash());
                 hashes.filter(|hash| has_live_key(*hash)).for_each(|hash| self.watches.note(hash));
             } else {
                 self.watches.note_all(has_live_key);
@@ -240,7 +238,7 @@ impl KvStore {
 
     /// The same, one after the other.
     pub fn iter(&self) -> impl Iterator<Item = (&[u8], &Pair)> {
-        self.spaces.iter().flat_map(|space| &space.pairs).map(|(key, pair)| (&*key.bytes, pair))
+        self.spaces.iter().flat_map(|space| space.pairs.iter()).map(|(key, pair)| (&*key.bytes, pair))
     }
 
     /// Hash of what is stored, whatever the order in which it came ([`electrode_replica::digest::Digest::contents`]).

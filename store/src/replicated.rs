@@ -12,8 +12,8 @@ use zerocopy::byteorder::little_endian::{U32, U64};
 use zerocopy::{FromBytes, FromZeros, Immutable, IntoBytes, KnownLayout, Unaligned};
 
 use super::admission::scans_too_much;
+use super::pair_map::PairMap;
 use super::pairs::PAIR_OVERHEAD_BYTES;
-use super::space::PairMap;
 use super::watches::Watches;
 use super::{Command, KEPT_RESULT_BYTES_MAX, KvStore};
 
@@ -53,7 +53,8 @@ impl StateMachine for KvStore {
             if was_watched {
                 out.write_all(&count.to_le_bytes())?;
             }
-            let mut sorted: Vec<_> = spaces.iter().flatten().map(|(key, pair)| (&key.bytes, pair)).collect();
+            let mut sorted: Vec<_> =
+                spaces.iter().flat_map(PairMap::iter).map(|(key, pair)| (&key.bytes, pair)).collect();
             sorted.sort_unstable_by(|a, b| a.0.cmp(b.0));
             for (key, pair) in sorted {
                 let header = PairHeader {

@@ -4,7 +4,6 @@
 //! keys stand in the order of their hash, and a cursor is a place in it.
 
 use super::databases::database_of;
-use super::key::Name;
 use super::pattern::Pattern;
 use super::{Failure, KvStore};
 
@@ -39,7 +38,7 @@ impl KvStore {
         let (count, mut looked_at) = ((count as usize).clamp(1, SCAN_KEYS_MAX), 0);
         // Where the keys of the last place begin among those found.
         let (mut place, mut begin) = (None, 0);
-        for (key, pair) in space.pairs.range(Name::before(first)..) {
+        for (key, pair) in space.pairs.iter_from(first) {
             let here = key.hash() >> CURSOR_SHIFT;
             if place != Some(here) {
                 if looked_at >= count {

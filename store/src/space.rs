@@ -6,14 +6,12 @@ use std::sync::Arc;
 use electrode_replica::digest::Chain;
 use inline_array::InlineArray;
 
-use super::key::{Key, Name};
+use super::key::Name;
+use super::pair_map::PairMap;
 use super::pairs::{PAIR_OVERHEAD_BYTES, Pair};
 
 /// Beyond so many pairs they are given back by a thread of their own.
 const MANY_PAIRS: usize = 10_000;
-
-/// A write checks at each level that no snapshot shares the node. Without weak references, that check is a plain load.
-pub(super) type PairMap = imbl::GenericOrdMap<Key, Pair, archery::ArcTK>;
 
 /// A database. A copy of `pairs` is free, and later changes copy only what they touch: this is what makes a snapshot of any size cost
 /// nothing while it is taken.
@@ -59,7 +57,7 @@ impl Space {
     pub fn set(&mut self, name: Name<'_>, value: &[u8], deadline_ms: Option<u64>, clock_ms: u64) {
         let chain = Chain::seeded(0x6b65_7920_7661_6c75).bytes(name.bytes).bytes(value);
         self.bytes += value.len() as u64;
-        let Some(pair) = self.pairs.get_mut(&name) else {
+        let Some(pair) = self.pairs.get_mut(name) else {
             let key = name.to_key();
             self.bytes += key.bytes.len() as u64 + PAIR_OVERHEAD_BYTES;
             self.index(&key.bytes, deadline_ms, clock_ms);
@@ -83,7 +81,7 @@ impl Space {
 
     /// Gives a pair another deadline; whether it is there. The value is not touched, however long it is.
     pub fn redate(&mut self, name: Name<'_>, deadline_ms: Option<u64>, clock_ms: u64) -> bool {
-        let Some(pair) = self.pairs.get_mut(&name) else { return false };
+        let Some(pair) = self.pairs.get_mut(name) else { return false };
         self.contents = self.contents.wrapping_sub(pair.hash());
         let old = std::mem::replace(&mut pair.deadline_ms, deadline_ms);
         self.contents = self.contents.wrapping_add(pair.hash());
@@ -93,7 +91,7 @@ impl Space {
 
     /// Drops a pair.
     pub fn remove(&mut self, name: Name<'_>, clock_ms: u64) {
-        let Some((key, pair)) = self.pairs.remove_with_key(&name) else { return };
+        let Some((key, pair)) = self.pairs.remove(name) else { return };
         self.contents = self.contents.wrapping_sub(pair.hash());
         self.bytes -= (key.bytes.len() + pair.value.len()) as u64 + PAIR_OVERHEAD_BYTES;
         self.unindex(&key.bytes, pair.deadline_ms, clock_ms);
@@ -110,7 +108,7 @@ impl Space {
 
     fn reindex(&mut self, name: Name<'_>, old: Option<u64>, new: Option<u64>, clock_ms: u64) {
         if old != new {
-            let (key, _) = self.pairs.get_key_value(&name).expect("it is there");
+            let (key, _) = self.pairs.get(name).expect("it is there");
             let key = key.bytes.clone();
             self.unindex(&key, old, clock_ms);
             self.index(&key, new, clock_ms);

@@ -1,0 +1,114 @@
+//! The pairs of a database, in the order of their keys' hashes.
+//!
+//! A search spends most of its time on mispredicted comparisons. So a map that has grown is split by the top bits of the hash, which
+//! replace that many comparisons. A clone shares all nodes.
+
+use super::key::{Key, Name};
+use super::pairs::Pair;
+
+const SHARD_BITS: u32 = 9;
+/// A smaller map has one shard, which keeps it cheap to create and to clone.
+const SPLIT_PAIRS: usize = 256;
+
+/// A write checks at each level that no snapshot shares the node. Without weak references, that check is a plain load.
+type Shard = imbl::GenericOrdMap<Key, Pair, archery::ArcTK>;
+
+#[derive(Clone, Debug)]
+pub(super) struct PairMap {
+    shards: Vec<Shard>,
+    len: usize,
+}
+
+impl Default for PairMap {
+    fn default() -> Self {
+        Self { shards: vec![Shard::default()], len: 0 }
+    }
+}
+
+impl PairMap {
+    fn index(&self, hash: u64) -> usize {
+        (hash >> (u64::BITS - SHARD_BITS)) as usize & (self.shards.len() - 1)
+    }
+
+    fn shard_mut(&mut self, hash: u64) -> &mut Shard {
+        let index = self.index(hash);
+        &mut self.shards[index]
+    }
+
+    pub fn len(&self) -> usize {
+        self.len
+    }
+
+    pub fn get(&self, name: Name<'_>) -> Option<(&Key, &Pair)> {
+        self.shards[self.index(name.hash)].get_key_value(&name)
+    }
+
+    /// The first pair whose key has this hash.
+    pub fn get_by_hash(&self, hash: u64) -> Option<&Pair> {
+        let (key, pair) = self.shards[self.index(hash)].get_next(&Name::before(hash))?;
+        (key.hash() == hash).then_some(pair)
+    }
+
+    pub fn get_mut(&mut self, name: Name<'_>) -> Option<&mut Pair> {
+        self.shard_mut(name.hash).get_mut(&name)
+    }
+
+    pub fn insert(&mut self, key: Key, pair: Pair) {
+        if self.len == SPLIT_PAIRS && self.shards.len() == 1 {
+            let whole = std::mem::replace(&mut self.shards, vec![Shard::default(); 1 << SHARD_BITS]);
+            whole
+                .into_iter()
+                .flatten()
+                .for_each(|(key, pair)| _ = self.shard_mut(key.hash()).insert(key, pair));
+        }
+        self.len += usize::from(self.shard_mut(key.hash()).insert(key, pair).is_none());
+    }
+
+    pub fn remove(&mut self, name: Name<'_>) -> Option<(Key, Pair)> {
+        self.shard_mut(name.hash).remove_with_key(&name).inspect(|_| self.len -= 1)
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (&Key, &Pair)> {
+        self.shards.iter().flatten()
+    }
+
+    /// The pairs whose keys have at least this hash.
+    pub fn iter_from(&self, hash: u64) -> impl Iterator<Item = (&Key, &Pair)> {
+        let index = self.index(hash);
+        self.shards[index].range(Name::before(hash)..).chain(self.shards[index + 1..].iter().flatten())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_split_keeps_the_order_and_leaves_clones_alone() {
+        let keys: Vec<_> = (0..4 * SPLIT_PAIRS).map(usize::to_le_bytes).collect();
+        let (mut map, mut clones) = (PairMap::default(), Vec::new());
+        for chunk in keys.chunks(SPLIT_PAIRS / 2) {
+            for key in chunk {
+                map.insert(
+                    Name::new(key).to_key(),
+                    Pair { value: key[..].into(), deadline_ms: None, chain: Default::default() },
+                );
+            }
+            clones.push(map.clone());
+        }
+        assert!(keys.iter().all(|key| *map.remove(Name::new(key)).unwrap().1.value == *key));
+        assert_eq!((map.len(), map.iter().count()), (0, 0));
+        for (chunks, map) in (1..).zip(clones) {
+            let mut hashes: Vec<_> =
+                keys[..chunks * SPLIT_PAIRS / 2].iter().map(|key| Name::new(key).hash).collect();
+            hashes.sort_unstable();
+            assert_eq!(map.len(), hashes.len());
+            assert!(map.iter_from(hashes[99]).map(|(key, _)| key.hash()).eq(hashes[99..].iter().copied()));
+            assert!(
+                hashes
+                    .iter()
+                    .all(|hash| map.get_by_hash(*hash).is_some() && map.get_by_hash(hash - 1).is_none())
+            );
+        }
+    }
+}
