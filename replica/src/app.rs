@@ -9,10 +9,10 @@ mod image;
 use std::io::Read;
 
 use rmp::Marker;
+use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 
-use crate::packed::{ignored_fields, is_shallow, skip_value};
+use crate::packed::{ignored_fields, is_shallow, skip_value, unpack_slice};
 pub use crate::packed::{pack, unpack};
 
 use crate::machine::{At, Changes, Ground, Halt, Image, RestoreError, StateMachine, Stats, Verb};
@@ -182,12 +182,12 @@ impl<A: App> Typed<A> {
         Ok(command)
     }
 
-    fn decode_payload(version: u32, mut bytes: &[u8]) -> Result<A::Command, RestoreError> {
+    fn decode_payload(version: u32, bytes: &[u8]) -> Result<A::Command, RestoreError> {
         if version != A::VERSION {
             return A::upgrade_command(version, bytes);
         }
-        let command = unpack(&mut bytes)?;
-        if bytes.is_empty() {
+        let command = unpack_slice(bytes)?;
+        if skip_value(bytes).is_some_and(<[u8]>::is_empty) {
             Ok(command)
         } else {
             Err(RestoreError::Unreadable("trailing bytes after the value".into()))
@@ -196,8 +196,8 @@ impl<A: App> Typed<A> {
 }
 
 fn split_version(mut command: &[u8]) -> Result<(u32, &[u8]), RestoreError> {
-    let version = u32::deserialize(&mut rmp_serde::Deserializer::new(&mut command))
-        .map_err(|error| RestoreError::Unreadable(error.to_string()))?;
+    let version =
+        rmp::decode::read_int(&mut command).map_err(|error| RestoreError::Unreadable(error.to_string()))?;
     Ok((version, command))
 }
 
@@ -215,7 +215,7 @@ impl<A: App> StateMachine for Typed<A> {
     }
 
     fn read(&self, query: &[u8], answer: &mut Vec<u8>) {
-        if let Ok(query) = unpack(&mut &*query)
+        if let Ok(query) = unpack_slice(query)
             && pack(&self.0.read(query), answer).is_err()
         {
             answer.clear();
@@ -242,7 +242,7 @@ impl<A: App> StateMachine for Typed<A> {
     fn check(&self, request: &[u8], asked: Verb) -> Option<Verb> {
         let readable = is_shallow(request)
             && match asked {
-                Verb::Read => unpack::<A::Query>(&mut &*request).is_ok(),
+                Verb::Read => unpack_slice::<A::Query>(request).is_ok(),
                 Verb::Write => request.is_empty() || Self::decode_strictly(request).is_ok(),
             };
         readable.then_some(asked)
@@ -254,7 +254,7 @@ impl<A: App> StateMachine for Typed<A> {
     }
 
     fn ground(&self, query: &[u8]) -> Option<Ground> {
-        self.0.ground(&unpack(&mut &*query).ok()?)
+        self.0.ground(&unpack_slice(query).ok()?)
     }
 
     fn changes(&self, command: &[u8], changes: &mut Changes) {
@@ -283,6 +283,7 @@ impl<A: App> StateMachine for Typed<A> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde::Deserialize;
 
     #[derive(Clone, Default, Serialize, Deserialize)]
     struct Sum {

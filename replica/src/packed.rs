@@ -21,9 +21,17 @@ const DEPTH_MAX: usize = 128;
 /// Unknown fields inside internally tagged enums, untagged enums and flattened structs are ignored,
 /// because serde hides them.
 pub fn unpack<T: DeserializeOwned>(bytes: &mut dyn Read) -> Result<T, RestoreError> {
-    let mut reader = rmp_serde::Deserializer::new(bytes);
+    decode(&mut rmp_serde::Deserializer::new(bytes))
+}
+
+/// Like [`unpack`], without copying strings to a buffer first. It ignores what follows the value.
+pub(crate) fn unpack_slice<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, RestoreError> {
+    decode(&mut rmp_serde::Deserializer::from_read_ref(bytes))
+}
+
+fn decode<'de, T: DeserializeOwned>(reader: impl serde::Deserializer<'de>) -> Result<T, RestoreError> {
     let mut unknown = None;
-    let value = serde_ignored::deserialize(&mut reader, |path| {
+    let value = serde_ignored::deserialize(reader, |path| {
         unknown.get_or_insert_with(|| path.to_string());
     })
     .map_err(|error| RestoreError::Unreadable(error.to_string()))?;

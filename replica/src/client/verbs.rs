@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use super::queue::Queue;
 use super::{Call, Reason, Ticket, WriteError};
-use crate::app::{App, Typed, pack, unpack};
+use crate::app::{App, Typed, pack};
 use crate::machine::Verb;
+use crate::packed::unpack_slice;
 
 /// Has a write executed once; with a ticket, once for all lives of the caller.
 pub(crate) fn write<A: App>(
@@ -44,5 +45,5 @@ fn read_answer<T: serde::de::DeserializeOwned>(answer: &[u8]) -> Result<T, Reaso
     if answer.is_empty() {
         return Err(Reason::AnswerTooLong);
     }
-    unpack(&mut &*answer).map_err(|error| Reason::AnswerUnreadable(error.to_string()))
+    unpack_slice(answer).map_err(|error| Reason::AnswerUnreadable(error.to_string()))
 }

@@ -57,11 +57,7 @@ impl<M: StateMachine> Replica<M> {
     /// Whether this replica is a leader that hears a quorum, or a follower that hears its leader.
     pub fn has_quorum(&self) -> bool {
         let heard_at = || self.peers.quorum_heard_at(self.state.voters());
-        if self.state.is_leader() {
-            self.leader.has_quorum(&self.ctx, heard_at())
-        } else {
-            !self.is_cut_off()
-        }
+        if self.state.is_leader() { self.leader.has_quorum(&self.ctx, heard_at) } else { !self.is_cut_off() }
     }
 
     /// Whether this replica neither leads nor has heard a leader recently.

@@ -22,8 +22,8 @@ impl CheckQuorum {
     }
 
     /// A ping that was just sent says nothing yet.
-    pub fn has_quorum(&self, now: u64, timeout: u64, heard_at: u64) -> bool {
-        now < self.pinging_since.saturating_add(timeout / 8) || heard_at >= self.pinging_since
+    pub fn has_quorum(&self, now: u64, timeout: u64, heard_at: impl FnOnce() -> u64) -> bool {
+        now < self.pinging_since.saturating_add(timeout / 8) || heard_at() >= self.pinging_since
     }
 
     /// Returns whether to ping, and whether the quorum is lost.
@@ -63,9 +63,9 @@ mod tests {
         let mut check = CheckQuorum::new(0, TIMEOUT);
         assert_eq!(check.tick(399, TIMEOUT, || 0), (false, false));
         assert_eq!(check.tick(400, TIMEOUT, || 0), (true, false));
-        assert!(check.has_quorum(499, TIMEOUT, 0), "there was no time for a response");
-        assert!(!check.has_quorum(500, TIMEOUT, 0));
-        assert!(check.has_quorum(500, TIMEOUT, heard(&[500, 0, 0, 500])));
+        assert!(check.has_quorum(499, TIMEOUT, || 0), "there was no time for a response");
+        assert!(!check.has_quorum(500, TIMEOUT, || 0));
+        assert!(check.has_quorum(500, TIMEOUT, || heard(&[500, 0, 0, 500])));
         assert_eq!(check.tick(499, TIMEOUT, || 0), (false, false));
         assert_eq!(check.tick(500, TIMEOUT, || heard(&[450, 0, 0, 0])), (true, false));
         assert_eq!(check.tick(600, TIMEOUT, || heard(&[450, 0, 0, 550])), (false, false));

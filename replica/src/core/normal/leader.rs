@@ -73,7 +73,7 @@ impl Leader {
         ViewStart { last_op: state.last_op(), commit: state.applied(), ..self.start }
     }
 
-    pub fn has_quorum(&self, ctx: &Context, heard_at: u64) -> bool {
+    pub fn has_quorum(&self, ctx: &Context, heard_at: impl FnOnce() -> u64) -> bool {
         self.check_quorum.has_quorum(ctx.now, ctx.config.step_down_ns, heard_at)
     }
 
