@@ -346,6 +346,7 @@ impl<M: StateMachine> Driver<M> {
     }
 
     fn end_step(&mut self, events: usize) -> Option<(Duration, Patience)> {
+        self.storage.start_writing();
         self.publish();
         self.sleep(events).filter(|_| !self.has_work())
     }
@@ -423,6 +424,7 @@ impl<M: StateMachine> Driver<M> {
     /// Sends what is queued, and once more what did not leave for somebody (L7).
     fn send(&mut self) -> Result<(), DriverError> {
         self.endpoint.flush()?;
+        self.storage.start_writing();
         self.timer.on_flush(&self.endpoint, &self.replica, !self.broadcast.is_empty());
         while let Some(op) = self.broadcast.pop() {
             let missed = self.endpoint.take_missed(op);

@@ -97,6 +97,14 @@ pub trait Storage: Send {
     /// queued.
     fn append(&mut self, entry: &LogEntry) -> Result<(), StorageError>;
 
+    /// Like [`Self::append`], but writing may wait for [`Self::start_writing`], so that a burst of batches shares one sync.
+    fn enqueue(&mut self, entry: &LogEntry) -> Result<(), StorageError> {
+        self.append(entry)
+    }
+
+    /// Ends a burst of [`Self::enqueue`].
+    fn start_writing(&mut self) {}
+
     /// Replaces all after `keep` by `entries`, and all up to its op by the snapshot, if there is one; on disk
     /// when it returns. After a crash either the old log is found or the new one, never a mixture (U6; P5,
     /// P6, P7). The new log is that of `view`: if it is found, so is a last normal view of at least this, or the

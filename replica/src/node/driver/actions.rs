@@ -93,7 +93,7 @@ impl<M: StateMachine> Driver<M> {
                 Action::SaveState { .. } | Action::SavePast(_) | Action::SaveMember { .. } => {
                     self.saving.next = Some(action);
                 }
-                Action::LogAppend(entry) => self.storage.append(&entry)?,
+                Action::LogAppend(entry) => self.storage.enqueue(&entry)?,
                 Action::InstallLog { view, keep, snapshot, entries } => {
                     self.storage.install(view, keep, snapshot, &entries)?;
                 }

@@ -49,6 +49,12 @@ pub(super) fn run_work<M: StateMachine, H: Host<M>>(host: &mut H) -> Result<bool
 
 /// Runs the pending work, executes the replica's actions and sends.
 pub(super) fn work_and_send<M: StateMachine, H: Host<M>>(host: &mut H) -> Result<(), H::Error> {
+    let driver = host.driver();
+    if driver.waits_for_syncs() && driver.has_work() {
+        // The disks and the other members work while this thread applies.
+        driver.act()?;
+        driver.send()?;
+    }
     for _ in 0..JOBS_MAX {
         let (was_slow, driver) = (run_work(host)?, host.driver());
         driver.act()?;
@@ -131,6 +137,10 @@ impl<M: StateMachine> Driver<M> {
         self.tasks.new.push((task, call));
     }
 
+    fn waits_for_syncs(&self) -> bool {
+        self.replica.config().durable && !self.endpoint.keeps_log()
+    }
+
     fn local_progress(&self) -> (OpNumber, bool) {
         (self.replica.applied(), self.replica.is_state_loaded())
     }
@@ -153,9 +163,8 @@ impl<M: StateMachine> Driver<M> {
             self.publish();
             tasks = self.tasks.take_due(progress);
         }
-        let Self { endpoint, replica, .. } = self;
-        let kernel_acks = endpoint.logs_in_kernel() && (!replica.config().durable || endpoint.keeps_log());
-        let courtesy = (kernel_acks && !replica.is_leading()).then(Courtesy::default);
+        let kernel_acks = self.endpoint.logs_in_kernel() && !self.waits_for_syncs();
+        let courtesy = (kernel_acks && !self.replica.is_leading()).then(Courtesy::default);
         Some(Work { job, tasks, is_loaded: progress.1, started_ns, courtesy, outcome: Ok(()) })
     }
 

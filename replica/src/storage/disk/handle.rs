@@ -34,6 +34,8 @@ pub(super) struct DiskStorage {
     staging: StagingArea,
     /// Last op that was queued.
     end: OpNumber,
+    /// The writer may be asleep although batches are queued.
+    must_wake: bool,
     /// Last op that was reported as durable.
     reported: OpNumber,
     loss_window: Duration,
@@ -133,6 +135,7 @@ impl DiskStorage {
                 workers,
                 staging,
                 end,
+                must_wake: false,
                 reported: end,
                 loss_window,
                 saved: (0, None),
@@ -161,7 +164,10 @@ impl DiskStorage {
                 return Ok(());
             }
             queue = match &self.workers.writer {
-                None => wait(&self.shared.done, queue),
+                None => {
+                    self.shared.wake_writer();
+                    wait(&self.shared.done, queue)
+                }
                 Some(writer) => {
                     drop(queue);
                     step(writer);
@@ -211,12 +217,24 @@ impl Storage for DiskStorage {
     }
 
     fn append(&mut self, entry: &LogEntry) -> Result<(), StorageError> {
+        self.enqueue(entry).map(|()| self.start_writing())
+    }
+
+    fn start_writing(&mut self) {
+        if std::mem::take(&mut self.must_wake) {
+            self.shared.wake_writer();
+        }
+    }
+
+    fn enqueue(&mut self, entry: &LogEntry) -> Result<(), StorageError> {
         let LogEntry { first, last, .. } = *entry;
         if first != self.end.next() || last < first {
             return Err(StorageError::NotContiguous { first, last, end: self.end });
         }
         self.wait(|queue| queue.bytes < QUEUED_BYTES_MAX)?;
-        self.shared.push(&mut self.shared.lock(), Command::Append(entry.clone()));
+        let mut queue = self.shared.lock();
+        self.must_wake |= queue.commands.is_empty();
+        queue.push(Command::Append(entry.clone()));
         self.end = last;
         Ok(())
     }

@@ -71,6 +71,16 @@ pub(super) struct Shared {
     pub(super) fd: Option<OwnedFd>,
 }
 
+impl Queue {
+    pub(super) fn push(&mut self, command: Command) {
+        if let Command::Append(entry) = &command {
+            self.bytes += entry.payload.len();
+        }
+        self.commands.push_back(command);
+        self.queued += 1;
+    }
+}
+
 impl Shared {
     pub(super) fn new(progress: Progress, tells: bool) -> std::io::Result<Self> {
         Ok(Self {
@@ -111,12 +121,12 @@ impl Shared {
 
     /// Puts a command behind the others.
     pub(super) fn push(&self, queue: &mut Queue, command: Command) {
-        if let Command::Append(entry) = &command {
-            queue.bytes += entry.payload.len();
-        }
-        queue.commands.push_back(command);
-        queue.queued += 1;
-        if queue.commands.len() == 1 && self.has_writer() {
+        queue.push(command);
+        self.wake_writer();
+    }
+
+    pub(super) fn wake_writer(&self) {
+        if self.has_writer() {
             self.to_write.notify_one();
         }
     }
