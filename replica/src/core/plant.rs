@@ -175,7 +175,7 @@ mod tests {
             let one = Plants::from(*plant);
             assert_eq!(Plant::ALL.iter().filter(|p| one.has(**p)).collect::<Vec<_>>(), [plant]);
         }
-        assert_eq!(Plant::ALL.len(), 55);
+        assert_eq!(Plant::ALL.len(), 57);
         assert!("A10".parse::<Plant>().is_err());
     }
 }

@@ -147,7 +147,7 @@ fn a_snapshot_takes_few_round_trips_and_survives_loss() {
         let (round_trips, chunks) = transfer(&mut donor, &mut ctx, period, |ctx, response| {
             if let Some(PeerMessage::SnapshotChunk { op, total_bytes, offset, bytes, .. }) = response
                 && let Some(ChunkResult::Complete(whole)) =
-                    download.on_chunk(ctx, &restorer, &Chunk { op, total_bytes, offset, bytes })
+                    download.on_chunk(ctx, &restorer, Some(&Chunk { op, total_bytes, offset, bytes }))
             {
                 assert!(whole.finish::<Store>().unwrap().1 == snapshot);
                 return true;

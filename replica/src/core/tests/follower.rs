@@ -209,7 +209,8 @@ fn a_snapshot_that_cannot_be_used_is_fetched_again() {
     let mut replica = following(3);
     for tries in 1..=3 {
         let mut snapshot = replica.restorer.start(op(3), bad.len() as u64, 8);
-        snapshot.write(0, &bad, bad.len() as u64);
+        snapshot.write(0, &bad);
+        snapshot.feed(bad.len() as u64, true);
         assert_eq!(replica.restore_fetched(snapshot), None);
         assert_eq!(replica.role() == RoleName::Stopped, tries == 3);
     }

@@ -63,11 +63,11 @@ fn the_receiver_waits_for_the_state_machine() {
     let ((mut incoming, restored), mut received) = (start(OP, bytes.len()), 0);
     for chunk in bytes.chunks(30_000) {
         incoming.write(received as u64, chunk);
-        incoming.feed((received + chunk.len()) as u64);
+        incoming.feed((received + chunk.len()) as u64, true);
         received += chunk.len();
         assert!(received - restored.load(Ordering::SeqCst) <= QUEUED_BYTES + 3 * PART_BYTES);
     }
-    assert!(incoming.finish::<Counter>().unwrap().1 == bytes, true);
+    assert!(incoming.finish::<Counter>().unwrap().1 == bytes);
 }
 
 #[test]
@@ -77,7 +77,7 @@ fn chunks_may_overlap_and_come_in_any_order() {
         for offset in (0..length).step_by(999).rev().chain([0]) {
             let received = if offset == 0 { length as u64 } else { 0 };
             incoming.write(offset as u64, &bytes[offset..length.min(offset + 1300)]);
-            incoming.feed(received);
+            incoming.feed(received, true);
         }
         assert!(incoming.finish::<Counter>().unwrap().1 == bytes);
     }
@@ -85,7 +85,7 @@ fn chunks_may_overlap_and_come_in_any_order() {
 
 #[test]
 fn a_corrupt_or_mislabelled_snapshot_is_refused() {
-    let good = snapshot(3 * PART_BYTES, true);
+    let good = snapshot(3 * PART_BYTES);
     let refusal = |op, bytes: &[u8]| {
         let (mut incoming, _) = start(op, bytes.len());
         incoming.write(0, bytes);
@@ -113,8 +113,8 @@ fn an_abandoned_snapshot_frees_its_state_machine() {
     for received in [0, 2 * PART_BYTES, bytes.len()] {
         let (mut incoming, restored) = start(OP, bytes.len());
         incoming.write(0, &bytes[..received]);
-        incoming.feed(received as u64);
-        drop(incoming, true);
+        incoming.feed(received as u64, true);
+        drop(incoming);
         assert_eq!(Arc::strong_count(&restored), 1);
     }
 }
