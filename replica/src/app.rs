@@ -82,12 +82,54 @@ pub trait App: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 's
     ///
     /// An application that had no name can be given one. Applications without a name are not told apart from each other.
     const MACHINE_ID: &'static str = "";
+    /// The size limit of a write's encoded response, up to 1 MiB. [`StateMachine::answer_bytes_max`] describes the cost of raising it.
+    const ANSWER_BYTES_MAX: usize = crate::ANSWER_BYTES_MAX;
 
     /// Applies a committed command. Every member applies the same commands in the same order.
     fn apply(&mut self, command: Self::Command, at: At) -> Self::Answer;
 
     /// Runs a query on one member, without logging it.
     fn read(&self, query: Self::Query) -> Self::Answer;
+
+    /// Returns the cluster time of the earliest timer, which must depend only on the state. It is called for every op, so keep the
+    /// deadlines sorted.
+    #[doc(alias = "deadline")]
+    fn next_timer_ms(&self) -> Option<u64> {
+        None
+    }
+
+    /// Handles and removes the timers that are due at `at.time_ms()`. The rules of [`Self::apply`] hold here too.
+    ///
+    /// Every member calls this at each op whose time has reached [`Self::next_timer_ms`], before that op's command. An idle leader orders
+    /// an op for the purpose. Reads see the effect from that op on, as they see a write. Each call clears the kernel read cache.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// # use electrode_replica::{App, At};
+    /// #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+    /// struct Lease(Option<u64>);
+    ///
+    /// impl App for Lease {
+    /// #   type Command = u64;
+    /// #   type Query = ();
+    /// #   type Answer = bool;
+    /// #   fn read(&self, _: ()) -> bool { self.0.is_some() }
+    ///     fn apply(&mut self, ttl_ms: u64, at: At) -> bool {
+    ///         let is_free = self.0.is_none();
+    ///         self.0.get_or_insert(at.time_ms().saturating_add(ttl_ms));
+    ///         is_free
+    ///     }
+    ///     fn next_timer_ms(&self) -> Option<u64> {
+    ///         self.0
+    ///     }
+    ///     fn on_timer(&mut self, _: At) {
+    ///         self.0 = None;
+    ///     }
+    /// }
+    /// ```
+    #[doc(alias = "tick", alias = "expiry")]
+    fn on_timer(&mut self, _at: At) {}
 
     /// Returns the state's approximate size in memory. It is called for every write, so keep a running total.
     /// With the default, `None`, no size limit applies.
@@ -220,6 +262,18 @@ impl<A: App> StateMachine for Typed<A> {
         {
             answer.clear();
         }
+    }
+
+    fn answer_bytes_max(&self) -> usize {
+        A::ANSWER_BYTES_MAX
+    }
+
+    fn next_timer_ms(&self) -> Option<u64> {
+        self.0.next_timer_ms()
+    }
+
+    fn on_timer(&mut self, at: At) {
+        self.0.on_timer(at);
     }
 
     fn image(&self) -> Image {

@@ -9,6 +9,7 @@
 //! | [`ClusterConfig`], [`Durability`], [`Timeouts`] | the settings of a group, as in cluster.toml |
 //! | [`Admin`], [`Probes`] | reload, leadership transfer, planned stop, health and metrics |
 //! | [`Client`] | send requests from outside the group |
+//! | [`Writer`] | ordered, pipelined and fenced writes |
 //! | [`WriteError`], [`Reason`] | the outcome and cause of a failed request |
 //! | [`Membership`] | membership changes and disaster recovery |
 //! | [`StateMachine`], [`RawNode`], [`RawClient`] | the byte-level interface, for your own encoding |
@@ -39,7 +40,7 @@ pub mod wire;
 pub use self::core::status::RoleName;
 pub use app::{App, Typed, pack, unpack};
 pub use client::membership::{Change, Member, Membership, MembershipError, Recovery, RecoveryError};
-pub use client::{Call, Client, RawClient, Reason, Ticket, WriteError};
+pub use client::{Call, Client, RawClient, Reason, Ticket, WriteError, Writer};
 pub use config::{Batching, ClusterConfig, ConfigError, Durability, LogLevel, Timeouts};
 pub use electrode::Choice;
 pub use machine::{

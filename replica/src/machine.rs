@@ -8,8 +8,10 @@ use std::fmt;
 use std::io::{self, Read, Write};
 use std::sync::{Arc, Mutex};
 
-/// The maximum size of a write's response. Every member stores the last response of each session.
+/// The default size limit of a write's response. Every member stores the last response of each session.
 pub const ANSWER_BYTES_MAX: usize = 1024;
+/// The most that [`StateMachine::answer_bytes_max`] can allow. Snapshots limit each stored response to a little more.
+pub(crate) const LONG_ANSWER_BYTES_MAX: usize = 1 << 20;
 
 /// A deterministic state machine whose commands, queries and responses are bytes.
 ///
@@ -58,12 +60,20 @@ pub const ANSWER_BYTES_MAX: usize = 1024;
 #[doc(alias = "FSM")]
 pub trait StateMachine: Send + 'static {
     /// Applies a command and writes its response to the empty buffer `answer`. Every member replaces a
-    /// response longer than [`ANSWER_BYTES_MAX`] with an empty one.
+    /// response longer than [`Self::answer_bytes_max`] with an empty one.
     ///
     /// # Errors
     ///
     /// Return [`Halt`] if this member cannot decode the command. The member then stops to avoid diverging.
     fn apply(&mut self, command: &[u8], at: At, answer: &mut Vec<u8>) -> Result<(), Halt>;
+
+    /// Returns the size limit of a write's response. It is clamped to between [`ANSWER_BYTES_MAX`] and 1 MiB.
+    ///
+    /// Each member keeps the latest 64 MiB of responses above `ANSWER_BYTES_MAX` for retries, also in its snapshots. A retry of an older
+    /// write gets an empty response. The divergence check does not cover such responses, and clients older than 0.1.2 cannot fetch them.
+    fn answer_bytes_max(&self) -> usize {
+        ANSWER_BYTES_MAX
+    }
 
     /// Runs a read-only query and appends its response to `answer`.
     fn read(&self, query: &[u8], answer: &mut Vec<u8>);
@@ -136,6 +146,14 @@ pub trait StateMachine: Send + 'static {
     /// Advances to the next op. Called before each [`Self::apply`], and also for ops without a command.
     fn advance(&mut self, _at: At) {}
 
+    /// Returns the cluster time at which [`Self::on_timer`] is due; see [`App::next_timer_ms`](crate::App::next_timer_ms).
+    fn next_timer_ms(&self) -> Option<u64> {
+        None
+    }
+
+    /// Handles the timers that are due, between [`Self::advance`] and [`Self::apply`]; see [`App::on_timer`](crate::App::on_timer).
+    fn on_timer(&mut self, _at: At) {}
+
     /// Returns the cluster time at which a query's response changes without a command, because something
     /// expires; `None` means never. A query after that time waits for the next op to advance the machine's
     /// clock.
@@ -176,6 +194,16 @@ pub trait StateMachine: Send + 'static {
     fn recognizes_command(&self, _command: &[u8]) -> bool {
         true
     }
+}
+
+/// Advances a machine to an op and fires its timer if that is due. Returns whether it fired.
+pub(crate) fn begin_op(machine: &mut impl StateMachine, at: At) -> bool {
+    machine.advance(at);
+    let is_due = machine.next_timer_ms().is_some_and(|time_ms| time_ms <= at.time_ms);
+    if is_due {
+        machine.on_timer(at);
+    }
+    is_due
 }
 
 /// A command's log position and cluster time, which are the same on every member.
@@ -444,6 +472,18 @@ impl StateMachine for Box<dyn StateMachine> {
 
     fn advance(&mut self, at: At) {
         (**self).advance(at);
+    }
+
+    fn next_timer_ms(&self) -> Option<u64> {
+        (**self).next_timer_ms()
+    }
+
+    fn on_timer(&mut self, at: At) {
+        (**self).on_timer(at);
+    }
+
+    fn answer_bytes_max(&self) -> usize {
+        (**self).answer_bytes_max()
     }
 
     fn ends_ms(&self, query: &[u8]) -> Option<u64> {

@@ -109,6 +109,7 @@ pub fn repeats<A: App>(
         let before: Vec<_> = queries.iter().map(|query| ask(&state, query)).collect();
         let mut changes = Changes::default();
         state.changes(&command, &mut changes);
+        changes.all |= state.next_timer_ms().is_some_and(|due| due <= TIME_MS + number as u64);
         apply(&mut state, number, &command);
         for (query, (rests, answer)) in queries.iter().zip(before) {
             let stays = |rests: Rests| {
@@ -178,7 +179,9 @@ struct Outcome {
 fn apply<A: App>(state: &mut Typed<A>, number: usize, command: &[u8]) -> Outcome {
     let op = number as u64;
     let mut answer = Vec::new();
-    if let Err(halt) = state.apply(command, At::new(op, TIME_MS + op), &mut answer) {
+    let at = At::new(op, TIME_MS + op);
+    crate::machine::begin_op(state, at);
+    if let Err(halt) = state.apply(command, at, &mut answer) {
         panic!("command {number} cannot be decoded after encoding: {halt}");
     }
     Outcome { answer, state: Chain::default().bytes(&stored(state, number)).value() }

@@ -124,7 +124,7 @@ fn groups_make_progress_on_slow_links_with_short_queues() {
 
 #[test]
 fn planted_bugs_are_noticed() {
-    for plant in Plant::ALL.iter().filter(|plant| !plant.needs_story()) {
+    for plant in Plant::ALL.iter().filter(|plant| !plant.needs_story() && !plant.needs_writer()) {
         let setting = Setting { plants: (*plant).into(), ..Setting::default() };
         let recorded = RECORDED_SEEDS.iter().find(|(recorded, ..)| recorded == plant);
         let (_, seed, first) = recorded.unwrap_or_else(|| panic!("{plant} is missing from RECORDED_SEEDS"));

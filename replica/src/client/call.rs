@@ -12,7 +12,7 @@ use std::task::{Context, Poll};
 ///
 /// The request is sent when the call is first polled. If the call is dropped before that, nothing is sent. If
 /// it is dropped later, a write is applied at most once and its outcome is unknown. Use a
-/// [`Ticket`](crate::Ticket) to retry safely.
+/// [`Ticket`](crate::Ticket) to retry safely. The call that [`Writer::send`](crate::Writer::send) yields is sent already.
 #[must_use = "the request is not sent until you `.await` it or call `wait`"]
 pub struct Call<T, E>(Pin<Box<dyn Future<Output = Result<T, E>> + Send>>);
 

@@ -1,20 +1,22 @@
 //! Many requests at a time, each in a session of its own. Sans-IO: a node feeds it from its driver, a client from a socket.
 //!
 //! A session has one request under way, so as many are in use as there are calls; they are used again, and to the group they are
-//! like any client's.
+//! like any client's. An ordered write names the session and number of its predecessor for as long as that is in flight (W1).
 
 use std::collections::HashMap;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use electrode::abi::HEADER_BYTES;
 
 use super::handout::{Answer, hand_out};
 use super::packets::Packets;
-use super::queue::Request;
+use super::queue::{Mode, Request, lock};
 use super::session::{CommandTooLong, Group, Session, Step};
 use super::{Reason, WriteError};
 use crate::machine::Verb;
-use crate::wire::message::Packet;
+use crate::wire::message::{ClientReply, Conditions, Packet, ReplyStatus, TAG_HAVE};
+
+const QUEUED_TOO_LONG: &str = "it was queued behind other requests and never sent";
 
 /// One session, and the call that it serves.
 #[derive(Debug)]
@@ -23,6 +25,11 @@ struct Line {
     /// As which it is known: a session whose request fails takes another one.
     id: u64,
     call: Option<Request>,
+    /// The call is a write that was applied, and its response is being fetched.
+    is_applied: bool,
+    /// The lines of the adjacent writes in its sequence, while those are in flight.
+    predecessor: Option<usize>,
+    successor: Option<usize>,
 }
 
 /// Calls under way.
@@ -63,29 +70,68 @@ impl Calls {
 
     /// Begins a call.
     pub fn begin(&mut self, call: Request, now: Instant) {
-        if call.answer.is_closed() {
+        let is_ordered = matches!(call.mode, Mode::Ordered(..));
+        if call.answer.is_closed() && !is_ordered {
             // Whoever asked is gone, and nothing was sent.
             return;
         }
-        if let Err(CommandTooLong { bytes, max }) = self.group.check(&call.bytes) {
-            return self.answered.push((call, Err(WriteError::NotApplied(Reason::TooLong { bytes, max }))));
+        let queued = call.queued_at.map_or(Duration::ZERO, |at| now.saturating_duration_since(at));
+        if let Some(reason) = self.refusal(&call, queued) {
+            if let Mode::Ordered(sequence, _) = &call.mode {
+                lock(sequence).has_failed = true;
+            }
+            return self.answered.push((call, Err(WriteError::NotApplied(reason))));
         }
         let index = self.free.pop().unwrap_or_else(|| {
             let mut session = Session::new(self.target).with_discovery();
             if let Some(first) = self.lines.first() {
                 session = session.timed_like(&first.session);
             }
-            self.lines.push(Line { session, id: 0, call: None });
+            self.lines.push(Line {
+                session,
+                id: 0,
+                call: None,
+                is_applied: false,
+                predecessor: None,
+                successor: None,
+            });
             self.lines.len() - 1
         });
+        if let Mode::Ordered(sequence, _) = &call.mode
+            && let Some(tail) = lock(sequence).tail.replace(index)
+        {
+            (self.lines[tail].successor, self.lines[index].predecessor) = (Some(index), Some(tail));
+        }
         let line = &mut self.lines[index];
-        if let Some(ticket) = call.ticket {
+        if let Mode::Ticket(ticket) = call.mode {
             line.session = Session::of_ticket(ticket).with_discovery().timed_like(&line.session);
         }
+        line.session.queued = queued;
+        line.session.headroom = if is_ordered { Conditions::BYTES } else { 0 };
         line.session.set_target(self.target);
         line.session.begin_as(&self.group, call.verb, &call.bytes, now);
         line.call = Some(call);
         self.send(index);
+    }
+
+    /// Why a call must not be sent.
+    fn refusal(&self, call: &Request, queued: Duration) -> Option<Reason> {
+        if let Err(CommandTooLong { bytes, max }) = self.group.check(&call.bytes) {
+            return Some(Reason::TooLong { bytes, max });
+        }
+        if matches!(&call.mode, Mode::Ordered(sequence, _) if lock(sequence).has_failed) {
+            return Some(Reason::EarlierWriteFailed);
+        }
+        // Sending a write just before its deadline would only make its outcome unknown.
+        let timeout = self.group.timeout();
+        (!queued.is_zero() && queued + self.group.retry().min(timeout / 4) >= timeout)
+            .then_some(Reason::NotServed(QUEUED_TOO_LONG))
+    }
+
+    fn conditions(&self, line: &Line) -> Option<Conditions> {
+        let Mode::Ordered(_, view) = line.call.as_ref()?.mode else { return None };
+        let predecessor = line.predecessor.map(|index| &self.lines[index].session);
+        Some(Conditions { view, after: predecessor.map(|session| (session.id(), session.request())) })
     }
 
     /// Sends what the session of a line has to say.
@@ -97,8 +143,14 @@ impl Calls {
             self.by_session.insert(self.lines[index].id, index);
         }
         let line = &self.lines[index];
-        for packet in line.session.packets() {
-            self.outgoing.push(line.session.target(), &packet[HEADER_BYTES..]);
+        let conditions = self.conditions(line);
+        for payload in line.session.packets().map(|packet| &packet[HEADER_BYTES..]) {
+            self.outgoing.push_with(line.session.target(), |out| {
+                if let Some(conditions) = conditions.filter(|_| payload[0] != TAG_HAVE) {
+                    conditions.encode(out);
+                }
+                out.extend_from_slice(payload);
+            });
         }
         let at = line.session.resend_at();
         self.look_again(at);
@@ -124,7 +176,24 @@ impl Calls {
             _ => return false,
         };
         let Some(&index) = self.by_session.get(&session) else { return false };
-        let session = &mut self.lines[index].session;
+        let Line { session, call, is_applied, .. } = &mut self.lines[index];
+        if let (Packet::Reply(reply), Some(call)) = (packet, call)
+            && reply.request == session.request()
+        {
+            *is_applied |= reply.status == ReplyStatus::Large && call.verb == Verb::Write;
+            match (&call.mode, reply.status) {
+                (Mode::Ordered(sequence, _), ReplyStatus::Ok | ReplyStatus::Large) => {
+                    let last_op = &mut lock(sequence).last_op;
+                    *last_op = reply.view.0.max(*last_op);
+                }
+                // Unlike other rejections, this one covers every copy of the write.
+                (Mode::Ordered(..), ReplyStatus::BadRequest) if reply.result == ClientReply::FENCED => {
+                    self.finish(index, Err(WriteError::NotApplied(Reason::Fenced)));
+                    return true;
+                }
+                _ => {}
+            }
+        }
         match session.on_packet(&self.group, packet, now) {
             Step::Send => self.send(index),
             Step::Wait(at) => self.look_again(at),
@@ -167,17 +236,48 @@ impl Calls {
         }
     }
 
+    /// Ends a call. If it failed, so do the writes that are ordered after it.
     fn finish(&mut self, index: usize, answer: Answer) {
+        let is_settled = matches!(answer, Err(WriteError::NotApplied(_)));
+        let mut next = self.release(index, answer);
+        while let Some(index) = next {
+            let error = if is_settled { WriteError::NotApplied } else { WriteError::Unknown };
+            next = self.release(index, Err(error(Reason::EarlierWriteFailed)));
+        }
+    }
+
+    /// Frees a line and answers its call. Returns the successor of a write that may not have been applied.
+    fn release(&mut self, index: usize, mut answer: Answer) -> Option<usize> {
         let line = &mut self.lines[index];
-        let Some(call) = line.call.take() else { return };
-        if call.ticket.is_some() {
+        let call = line.call.take()?;
+        let is_applied = std::mem::take(&mut line.is_applied);
+        if is_applied {
+            answer = answer.map_err(|error| WriteError::Applied(error.into_reason()));
+        }
+        let has_failed = answer.is_err() && !is_applied;
+        let (predecessor, successor) = (line.predecessor.take(), line.successor.take());
+        let ends_session = match &call.mode {
+            Mode::Independent => false,
             // That session is its caller's.
+            Mode::Ticket(_) => true,
+            Mode::Ordered(sequence, _) => {
+                let mut sequence = lock(sequence);
+                sequence.tail.take_if(|tail| *tail == index);
+                sequence.has_failed |= has_failed;
+                // A later write of this session would make the leader admit the successor.
+                answer.is_err()
+            }
+        };
+        if ends_session {
             line.session = Session::new(self.target).with_discovery().timed_like(&line.session);
             let old = std::mem::take(&mut line.id);
             self.forget(old, index);
         }
+        predecessor.into_iter().for_each(|other| self.lines[other].successor = None);
+        successor.into_iter().for_each(|other| self.lines[other].predecessor = None);
         self.free.push(index);
         self.answered.push((call, answer));
+        successor.filter(|_| has_failed)
     }
 
     /// What is to be sent now. To be given back with [`Self::sent`].
@@ -220,8 +320,57 @@ mod tests {
     use super::*;
     use crate::client::Ticket;
     use crate::client::queue::Consumer;
-    use crate::wire::message::{ClientReply, ReplyStatus};
     use electrode::types::{ReplicaId, View};
+
+    #[test]
+    fn queueing_counts_towards_the_timeout() {
+        let group = Group::new(&crate::Group::loopback(3).unwrap());
+        for (queued, is_sent) in [(group.timeout() / 2, true), (group.timeout(), false)] {
+            let (mut calls, mut consumer) = (Calls::new(group.clone(), 0), Consumer::new(1).unwrap());
+            let mut context = Context::from_waker(Waker::noop());
+            let [mut first, mut second] =
+                [1, 2].map(|n| Box::pin(consumer.queue.clone().submit(Verb::Write, vec![n], None)));
+            assert!(
+                first.as_mut().poll(&mut context).is_pending()
+                    && second.as_mut().poll(&mut context).is_pending()
+            );
+            assert_eq!(consumer.take().0.count(), 1);
+            assert!(second.as_mut().poll(&mut context).is_pending());
+            let request = consumer.take().0.next().unwrap();
+            let start = request.queued_at.unwrap();
+            calls.begin(request, start + queued);
+            while let Some(now) = calls.deadline() {
+                assert!(now <= start + group.timeout());
+                calls.on_time(now);
+            }
+            calls.wake_callers();
+            assert_eq!(calls.take_outgoing().is_some(), is_sent);
+            let expected = match is_sent {
+                true => WriteError::Unknown(Reason::TimedOut { waited_ms: 5000 }),
+                false => WriteError::NotApplied(Reason::NotServed(QUEUED_TOO_LONG)),
+            };
+            assert_eq!(pollster::block_on(second), Err(expected));
+        }
+    }
+
+    /// W1: a delayed copy of the successor must never find its predecessor's session ahead.
+    #[test]
+    fn the_session_of_a_refused_ordered_write_is_not_reused() {
+        let (mut calls, now) =
+            (Calls::new(Group::new(&crate::Group::loopback(3).unwrap()), 0), Instant::now());
+        let mut consumer = Consumer::new(2).unwrap();
+        let writer = crate::Writer::raw(&consumer.queue);
+        let sent = [1, 2].map(|n| writer.send(vec![n]).wait().unwrap());
+        consumer.take().0.for_each(|request| calls.begin(request, now));
+        let (client, status, leader, view) =
+            (calls.lines[0].id, ReplyStatus::BadRequest, ReplicaId(0), View(0));
+        let reply = ClientReply { status, leader, view, client, request: 1, attempt: 1, result: b"" };
+        calls.on_packet(&Packet::Reply(reply), now);
+        calls.wake_callers();
+        let errors = [Reason::Refused, Reason::EarlierWriteFailed].map(WriteError::NotApplied);
+        assert_eq!(sent.map(|call| call.wait().unwrap_err()), errors);
+        assert_ne!(calls.lines[0].session.id(), client);
+    }
 
     /// A ticket's next write may be on another line than its last one was, whose line then serves somebody else.
     #[test]

@@ -97,6 +97,12 @@ pub enum Reason {
     /// A local read reached a member that restarted and has not caught up yet.
     #[error("this member has not loaded its state yet: retry once it has rejoined a quorum")]
     NotLoaded,
+    /// The write was [fenced](crate::Writer::in_view) by a view that has ended.
+    #[error("the view that the write was restricted to has ended")]
+    Fenced,
+    /// An earlier write of the same [`Writer`](crate::Writer) was not applied, or its outcome is unknown.
+    #[error("an earlier write of this writer failed: create a new writer to continue")]
+    EarlierWriteFailed,
 }
 
 impl From<RequestError> for WriteError {

@@ -15,9 +15,11 @@ pub mod session;
 pub mod socket;
 mod ticket;
 pub(crate) mod verbs;
+mod writer;
 
 pub use call::Call;
 pub use error::{Reason, WriteError};
 pub use remote::{Client, RawClient};
 pub use socket::is_passing;
 pub use ticket::Ticket;
+pub use writer::Writer;

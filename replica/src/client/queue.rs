@@ -4,7 +4,9 @@ use std::collections::VecDeque;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
+use std::time::Instant;
 
+use electrode::types::View;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use super::bell::{Bell, Listener};
@@ -22,12 +24,34 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+/// What the writes of one [`Writer`](super::Writer) share.
+#[derive(Debug, Default)]
+pub(crate) struct Sequence {
+    /// The consumer's index of the latest write, while that is in flight.
+    pub tail: Option<usize>,
+    pub has_failed: bool,
+    pub last_op: u64,
+}
+
+pub(crate) type SharedSequence = Arc<Mutex<Sequence>>;
+
+/// How a request relates to others.
+#[derive(Debug)]
+pub(crate) enum Mode {
+    Independent,
+    Ticket(Ticket),
+    /// The next write of a sequence, with the view that fences it.
+    Ordered(SharedSequence, Option<View>),
+}
+
 /// A request for which the consumer runs the session.
 #[derive(Debug)]
 pub(crate) struct Request {
     pub verb: Verb,
     pub bytes: Vec<u8>,
-    pub ticket: Option<Ticket>,
+    pub mode: Mode,
+    /// Since when it waited for a permit, if it had to.
+    pub queued_at: Option<Instant>,
     pub answer: oneshot::Sender<Handed>,
     /// Held until the request completes, even if its caller has gone.
     _permit: OwnedSemaphorePermit,
@@ -73,13 +97,37 @@ impl Queue {
         bytes: Vec<u8>,
         ticket: Option<Ticket>,
     ) -> Result<Vec<u8>, WriteError> {
-        let permit = Arc::clone(&self.permits).acquire_owned().await.expect("it is never closed");
+        let completion = self.enqueue(verb, bytes, ticket.map_or(Mode::Independent, Mode::Ticket)).await?;
+        self.response(completion).await
+    }
+
+    /// Waits for a permit and passes a request to the consumer.
+    ///
+    /// The wait needs no timer. Permits are granted in order, and all requests ahead of this one time out before it does.
+    pub async fn enqueue(
+        &self,
+        verb: Verb,
+        bytes: Vec<u8>,
+        mode: Mode,
+    ) -> Result<oneshot::Receiver<Handed>, WriteError> {
+        let permits = || Arc::clone(&self.permits);
+        let (queued_at, permit) = match permits().try_acquire_owned() {
+            Ok(permit) => (None, permit),
+            Err(_) => (Some(Instant::now()), permits().acquire_owned().await.expect("it is never closed")),
+        };
         let (answer, completion) = oneshot::channel();
         match &mut *self.pending() {
             Pending { closed: Some(reason), .. } => return Err(not_started(reason)),
-            open => open.requests.push_back(Request { verb, bytes, ticket, answer, _permit: permit }),
+            open => {
+                open.requests.push_back(Request { verb, bytes, mode, queued_at, answer, _permit: permit })
+            }
         }
         self.bell.ring();
+        Ok(completion)
+    }
+
+    /// Waits for the response to an enqueued request.
+    pub async fn response(&self, completion: oneshot::Receiver<Handed>) -> Result<Vec<u8>, WriteError> {
         let (answer, others) = completion.await.map_err(|_| WriteError::Unknown(self.stop_reason()))?;
         if let Some(others) = others {
             others.go_on();

@@ -16,7 +16,7 @@ use super::queue::{Consumer, Queue, join};
 use super::rows::Rows;
 use super::session::Group as Members;
 use super::socket::{is_passing, open_socket};
-use super::{Call, Reason, Ticket, WriteError, verbs};
+use super::{Call, Reason, Ticket, WriteError, Writer, verbs};
 use crate::app::App;
 use crate::config::group::Group;
 use crate::machine::Verb;
@@ -77,7 +77,7 @@ impl<A: App> Client<A> {
     }
 
     /// Replicates a command and returns its response. It is applied exactly once, across retransmissions and
-    /// leader changes.
+    /// leader changes. Concurrent writes are applied in any order; a [`Writer`] orders them.
     ///
     /// # Errors
     ///
@@ -112,7 +112,12 @@ impl<A: App> Client<A> {
     ///
     /// As for [`Self::write`]. It is always safe to retry.
     pub fn session(&self) -> Call<Ticket, WriteError> {
-        verbs::session(&self.raw.0.queue)
+        self.raw.session(Vec::new())
+    }
+
+    /// Returns a new [`Writer`], for writes that are ordered, are fenced by view, or report their op.
+    pub fn writer(&self) -> Writer<A::Command, A::Answer> {
+        self.raw.writer().typed::<A>()
     }
 
     /// Performs a linearizable read: the response reflects every write that completed before it, through any
@@ -173,7 +178,7 @@ impl RawClient {
     }
 
     /// Replicates a command and returns its response. It is applied exactly once, across retransmissions and
-    /// leader changes.
+    /// leader changes. Concurrent writes are applied in any order; a [`Writer`] orders them.
     ///
     /// # Errors
     ///
@@ -185,6 +190,41 @@ impl RawClient {
     #[doc(alias = "propose")]
     pub fn write(&self, command: Vec<u8>) -> Call<Vec<u8>, WriteError> {
         Call::new(self.0.queue.clone().submit(Verb::Write, command, None))
+    }
+
+    /// The byte-level counterpart of [`Client::write_as`].
+    ///
+    /// # Errors
+    ///
+    /// As for [`Client::write_as`].
+    pub fn write_as(&self, ticket: Ticket, command: Vec<u8>) -> Call<Vec<u8>, WriteError> {
+        Call::new(verbs::write_raw(self.0.queue.clone(), command, Some(ticket)))
+    }
+
+    /// Opens a session and returns its first [`Ticket`]. Only a write registers a session, so pass a command that your state machine
+    /// accepts as a write and that changes nothing.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Self::write`]. It is always safe to retry.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # fn example(client: electrode_replica::RawClient) -> Result<(), electrode_replica::WriteError> {
+    /// let ticket = client.session(b"add 0".to_vec()).wait()?;
+    /// let response = client.write_as(ticket, b"add 5".to_vec()).wait()?;
+    /// assert_eq!(client.write_as(ticket, b"add 5".to_vec()).wait()?, response);
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn session(&self, no_op: Vec<u8>) -> Call<Ticket, WriteError> {
+        verbs::session(&self.0.queue, no_op)
+    }
+
+    /// Returns a new [`Writer`], for writes that are ordered, are fenced by view, or report their op.
+    pub fn writer(&self) -> Writer<Vec<u8>, Vec<u8>> {
+        Writer::raw(&self.0.queue)
     }
 
     /// Performs a linearizable read: the response reflects every write that completed before it, through any

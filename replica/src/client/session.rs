@@ -8,7 +8,7 @@
 //!
 //! A command that does not fit a datagram goes out in fragments (`upload`), within a congestion window (`flow`). Nothing can have
 //! been applied until the last fragment is sent. A result that does not fit is requested in blocks (`download`); if the leader no
-//! longer has it, the session reads again.
+//! longer has it, the session repeats the request.
 //!
 //! Reads change nothing, so none of this matters to them: they may be executed any
 //! number of times, take no number from the writes ([`READ`]), and one without an answer has not been applied.
@@ -110,6 +110,10 @@ pub struct Session<C = ()> {
     /// What came in parts.
     pulled: Vec<u8>,
     started: Instant,
+    /// How much of the timeout the request spent before it started.
+    pub(super) queued: Duration,
+    /// Bytes that the caller puts in front of each packet of the request.
+    pub(super) headroom: usize,
     resend_at: Instant,
     pause: Duration,
     /// The first retry interval of this request.
@@ -178,6 +182,8 @@ impl<C> Session<C> {
             prefix: None,
             pulled: Vec::new(),
             started: now,
+            queued: Duration::ZERO,
+            headroom: 0,
             resend_at: now,
             pause: Duration::ZERO,
             retry: Duration::ZERO,
@@ -294,7 +300,7 @@ impl<C> Session<C> {
 
     /// When the request under way is given up.
     pub fn deadline(&self, group: &Group) -> Instant {
-        self.started + group.timeout()
+        self.started + group.timeout().saturating_sub(self.queued)
     }
 
     /// Copies of the request under way that were sent, and of which the group may have executed one.
@@ -335,7 +341,7 @@ impl<C> Session<C> {
         self.is_forgotten = false;
         self.reason = "no response";
         self.short_for = self.short_for.saturating_sub(1);
-        let payload_bytes = group.payload_bytes(self.short_for > 0);
+        let payload_bytes = group.payload_bytes(self.short_for > 0) - self.headroom;
         if command.len() <= if is_near { NEAR_BYTES_MAX } else { part_bytes_max(payload_bytes) } {
             let request = ClientRequest { client: self.id, request: self.request, attempt: 0, command };
             group.encode_request(&request, &mut self.packet);
@@ -348,6 +354,9 @@ impl<C> Session<C> {
                 self.retry = self.retry.max(timer::bounded(group, (at - now) * 2));
                 (self.pause, self.resend_at) = (self.retry, now + self.retry);
             }
+        }
+        if !self.queued.is_zero() {
+            self.postpone_retry(group, now);
         }
         self.write_packets(group, now);
         self.restart_discovery(group, now);
@@ -419,7 +428,7 @@ impl<C> Session<C> {
         if !self.busy || now < self.resend_at {
             return self.discover(group, now);
         }
-        let waited = now.saturating_duration_since(self.started);
+        let waited = now.saturating_duration_since(self.started) + self.queued;
         if waited >= group.timeout() {
             let nothing_was_done = self.is_read() || self.copies.is_settled(now, group.linger());
             let error = if nothing_was_done && !(self.is_forgotten && self.is_kept) {
@@ -528,7 +537,7 @@ impl<C> Session<C> {
             self.restart_discovery(group, now);
         }
         if !self.is_near() {
-            self.cut(group.payload_bytes(self.short_for > 0));
+            self.cut(group.payload_bytes(self.short_for > 0) - self.headroom);
         }
         if let Some(upload) = &mut self.upload {
             upload.retry(group, self.target, self.copies.is_open(), now);

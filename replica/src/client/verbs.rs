@@ -1,4 +1,4 @@
-//! The typed requests of an [`App`], shared by nodes and clients.
+//! The requests that nodes and clients share.
 
 use std::sync::Arc;
 
@@ -13,20 +13,30 @@ pub(crate) fn write<A: App>(
     command: &A::Command,
     ticket: Option<Ticket>,
 ) -> Call<A::Answer, WriteError> {
-    let (queue, command) = (queue.clone(), Typed::<A>::encode_command(command));
-    Call::new(async move {
-        let command =
-            command.map_err(|error| WriteError::NotApplied(Reason::Unwritable(error.to_string())))?;
-        let answer = queue.submit(Verb::Write, command, ticket).await;
-        let answer = answer.map_err(|error| if ticket.is_some() { error.of_ticket() } else { error })?;
-        read_answer(&answer).map_err(WriteError::Applied)
-    })
+    let (queue, command) = (queue.clone(), encode::<A>(command));
+    Call::new(
+        async move { read_answer(&write_raw(queue, command?, ticket).await?).map_err(WriteError::Applied) },
+    )
 }
 
-/// Begins a session: a write that changes nothing, so that the group knows it.
-pub(crate) fn session(queue: &Arc<Queue>) -> Call<Ticket, WriteError> {
+pub(crate) async fn write_raw(
+    queue: Arc<Queue>,
+    command: Vec<u8>,
+    ticket: Option<Ticket>,
+) -> Result<Vec<u8>, WriteError> {
+    let answer = queue.submit(Verb::Write, command, ticket).await;
+    answer.map_err(|error| if ticket.is_some() { error.of_ticket() } else { error })
+}
+
+pub(super) fn encode<A: App>(command: &A::Command) -> Result<Vec<u8>, WriteError> {
+    Typed::<A>::encode_command(command)
+        .map_err(|error| WriteError::NotApplied(Reason::Unwritable(error.to_string())))
+}
+
+/// Registers a session in the client table, with a write that changes nothing.
+pub(crate) fn session(queue: &Arc<Queue>, no_op: Vec<u8>) -> Call<Ticket, WriteError> {
     let (queue, ticket) = (queue.clone(), Ticket { session: super::session::random_id(), number: 1 });
-    Call::new(async move { queue.submit(Verb::Write, Vec::new(), Some(ticket)).await.map(|_| ticket.next()) })
+    Call::new(async move { queue.submit(Verb::Write, no_op, Some(ticket)).await.map(|_| ticket.next()) })
 }
 
 /// Encodes a query for `read`, and decodes the response.
@@ -40,7 +50,7 @@ where
     Call::new(async move { read_answer(&call?.await?) })
 }
 
-fn read_answer<T: serde::de::DeserializeOwned>(answer: &[u8]) -> Result<T, Reason> {
+pub(super) fn read_answer<T: serde::de::DeserializeOwned>(answer: &[u8]) -> Result<T, Reason> {
     if answer.is_empty() {
         return Err(Reason::AnswerTooLong);
     }

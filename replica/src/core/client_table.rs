@@ -10,10 +10,12 @@
 //! and a request of an unknown session other than its first is refused ([`Lookup::Unknown`]) because nobody
 //! can tell any more whether it was executed. A retry of request 1 is refused as long as the leader remembers the ID of
 //! the evicted session: for at least 7 times `capacity` further evictions, unless it has loaded a later snapshot.
+//! Long results have a budget of their own. Beyond it the oldest become empty, and their sessions stay.
 
 mod evicted;
 mod kept;
 
+use crate::machine::ANSWER_BYTES_MAX;
 use evicted::Evicted;
 use kept::Kept;
 use std::collections::HashMap;
@@ -32,6 +34,13 @@ pub enum Lookup<'a> {
 }
 
 const NIL: u32 = u32::MAX;
+/// The budget for results above [`ANSWER_BYTES_MAX`].
+const LONG_BYTES_MAX: usize = 64 << 20;
+
+/// What a result takes of that budget.
+fn long_bytes(result: &[u8]) -> usize {
+    if result.len() > ANSWER_BYTES_MAX { result.len() } else { 0 }
+}
 
 #[derive(Clone, Debug)]
 struct Session {
@@ -53,6 +62,9 @@ pub struct ClientTable {
     capacity: usize,
     oldest: u32,
     newest: u32,
+    long_bytes: usize,
+    /// No session older than this one has a long result. `NIL` stands for the oldest.
+    trimmed_to: u32,
     /// The result of the last commit.
     result: Vec<u8>,
 }
@@ -68,6 +80,8 @@ impl ClientTable {
             capacity,
             oldest: NIL,
             newest: NIL,
+            long_bytes: 0,
+            trimmed_to: NIL,
             result: Vec::new(),
         }
     }
@@ -105,8 +119,23 @@ impl ClientTable {
         execute(&mut self.result);
         let session = &mut self.sessions[slot as usize];
         session.request = request;
+        self.long_bytes = self.long_bytes + long_bytes(&self.result) - long_bytes(session.result.as_slice());
         session.result = Kept::new(&self.result);
+        while self.long_bytes > LONG_BYTES_MAX {
+            self.trim_next();
+        }
         Some(&self.result)
+    }
+
+    #[cold]
+    fn trim_next(&mut self) {
+        let slot = if self.trimmed_to == NIL { self.oldest } else { self.trimmed_to };
+        let session = &mut self.sessions[slot as usize];
+        if let bytes @ 1.. = long_bytes(session.result.as_slice()) {
+            self.long_bytes -= bytes;
+            session.result = Kept::EMPTY;
+        }
+        self.trimmed_to = session.newer;
     }
 
     /// A copy of the sessions, to be looked at elsewhere and later.
@@ -144,6 +173,9 @@ impl ClientTable {
 
     fn unlink(&mut self, slot: u32) {
         let Session { older, newer, .. } = self.sessions[slot as usize];
+        if self.trimmed_to == slot {
+            self.trimmed_to = newer;
+        }
         match older {
             NIL => self.oldest = newer,
             _ => self.sessions[older as usize].newer = newer,
@@ -241,6 +273,22 @@ mod tests {
         assert_eq!(table.lookup(2, 1), Lookup::Unknown, "a lookup does not keep a session alive");
         assert_eq!(table.lookup(1, 2), Lookup::Cached(&2u64.to_le_bytes()));
         assert_eq!(table.len(), 2);
+    }
+
+    #[test]
+    fn the_oldest_long_results_are_dropped_and_their_sessions_stay() {
+        let (mut table, long) = (ClientTable::new(8), vec![7; LONG_BYTES_MAX / 3]);
+        assert!(commit(&mut table, 9, 1));
+        let mut write = |client, request| {
+            table.commit(client, request, |out| out.extend_from_slice(&long));
+            table.snapshot().iter().filter(|row| !row.2.is_empty()).map(|row| row.0).collect::<Vec<_>>()
+        };
+        assert_eq!([1, 2, 3].map(|client| write(client, 1))[2], [9, 1, 2, 3]);
+        assert_eq!(write(4, 1), [9, 2, 3, 4]);
+        assert_eq!(write(1, 1), [9, 2, 3, 4], "a retry is not executed");
+        assert_eq!(write(2, 2), [9, 3, 4, 2]);
+        assert_eq!(write(1, 2), [9, 4, 2, 1]);
+        assert_eq!(table.lookup(3, 1), Lookup::Cached(&[]));
     }
 
     #[test]

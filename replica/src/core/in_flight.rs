@@ -52,6 +52,11 @@ impl InFlight {
         self.by_client.insert(client, Waiting { request, reply_to });
     }
 
+    /// Whether this request, or a later one of its session, is in flight.
+    pub(super) fn has_reached(&self, client: u64, request: u64) -> bool {
+        self.by_client.get(&client).is_some_and(|waiting| waiting.request >= request)
+    }
+
     /// The request committed: where its reply goes, if anybody waits for it.
     pub fn complete(&mut self, client: u64, request: u64) -> Option<SocketAddr> {
         match self.by_client.entry(client) {

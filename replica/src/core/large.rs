@@ -4,13 +4,13 @@
 //! |---|---|---|
 //! | from the client to the leader | numbered parts, in windows; the leader says what it has | [`Assemblies`] |
 //! | through the log | consecutive ops, each whole and in one Prepare; executed with the last | [`Partial`] |
-//! | from the leader to the client | the result of a read is kept for a while and pulled, in windows | [`Results`] |
+//! | from the leader to the client | the result is kept for a while and pulled, in windows | [`Results`] |
 //!
 //! Nothing of this touches the fast path: an op never has more than one packet, so an ack still says that
 //! all of the op is there (F9), and no op waits for another to be acknowledged.
 
 mod assemblies;
-mod kept;
+pub(super) mod kept;
 mod partial;
 mod results;
 mod validation;

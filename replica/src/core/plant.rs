@@ -92,12 +92,20 @@ plants! {
     T1, "L15", "a new leader stamps writes with the time of the last batch, however old";
     T2, "L17", "only client traffic reclaims expired keys";
     V3, "M9", "in a story only: a voter is removed for good without being demoted first";
+    W1, "W1", "unit test only: an ordered write is admitted before its predecessor";
+    W2, "W2", "unit test only: a fenced write is admitted in any view";
+    W3, "W2", "unit test only: a write is reported as fenced before the new view has applied an op";
 }
 
 impl Plant {
     /// Whether it takes faults that last longer than those of a seed, or that no seed draws.
     pub fn needs_story(self) -> bool {
         matches!(self, Self::S1 | Self::S2 | Self::S3 | Self::S4 | Self::S5 | Self::V1 | Self::V2 | Self::V3)
+    }
+
+    /// Whether it affects only a [`Writer`](crate::Writer). The simulator's clients use none, so unit tests catch it.
+    pub fn needs_writer(self) -> bool {
+        matches!(self, Self::W1 | Self::W2 | Self::W3)
     }
 
     /// Whether it is in the model of the kernel's side or in how that outlives its process, and not in what ships:
@@ -168,7 +176,7 @@ mod tests {
             let one = Plants::from(*plant);
             assert_eq!(Plant::ALL.iter().filter(|p| one.has(**p)).collect::<Vec<_>>(), [plant]);
         }
-        assert_eq!(Plant::ALL.len(), 55);
+        assert_eq!(Plant::ALL.len(), 58);
         assert!("A10".parse::<Plant>().is_err());
     }
 }

@@ -6,7 +6,9 @@ use crate::core::large::Partial;
 use crate::core::snapshot::{self, Restored, Snapshot, SnapshotError};
 use crate::core::trail::Trail;
 use crate::digest::{Chain, Digest};
-use crate::machine::{ANSWER_BYTES_MAX, At, Changes, Ground, Halt, StateMachine};
+use crate::machine::{
+    ANSWER_BYTES_MAX, At, Changes, Ground, Halt, LONG_ANSWER_BYTES_MAX, StateMachine, begin_op,
+};
 use crate::wire::batch::BatchEntry;
 use crate::wire::place::Places;
 use crate::wire::voters::Electorate;
@@ -78,7 +80,11 @@ impl<M: StateMachine> Service<M> {
         self.clock_ms = self.clock_ms.max(time_ms);
         let at = At::new(op.0, self.clock_ms);
         let Self { machine, clients, partial, changes, .. } = self;
-        machine.advance(at);
+        if begin_op(machine, at)
+            && let Some(changes) = changes
+        {
+            changes.everything();
+        }
         let (voters, place, mut done) = (entry.voters(), entry.place(), Ok(()));
         let result = match partial.join(&entry) {
             Some(command) if !entry.is_no_op() && voters.is_none() && place.is_none() => {
@@ -89,7 +95,9 @@ impl<M: StateMachine> Service<M> {
                         changes.everything();
                     }
                     done = machine.apply(command, at, answer);
-                    if answer.len() > ANSWER_BYTES_MAX {
+                    if answer.len() > ANSWER_BYTES_MAX
+                        && answer.len() > machine.answer_bytes_max().min(LONG_ANSWER_BYTES_MAX)
+                    {
                         *answer = Vec::new();
                     }
                 })
@@ -110,7 +118,8 @@ impl<M: StateMachine> Service<M> {
             .word(u64::from(entry.part) << 16 | u64::from(entry.parts))
             .bytes(entry.command)
             .word(u64::from(result.is_some()))
-            .bytes(result.unwrap_or_default());
+            // A long response counts as empty, so that members with different limits agree.
+            .bytes(result.filter(|result| result.len() <= ANSWER_BYTES_MAX).unwrap_or_default());
         self.trail.push(op, fingerprint(self.history, machine));
         Ok(result)
     }
@@ -342,6 +351,39 @@ mod tests {
         assert_eq!(read(set.command), [3]);
         assert_eq!(read(b"?"), [3]);
         assert_eq!(service.digest(), digest);
+    }
+
+    #[test]
+    fn the_response_limit_does_not_change_the_history() {
+        #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+        struct Pad<const LIMIT: usize>;
+        impl<const LIMIT: usize> crate::App for Pad<LIMIT> {
+            type Command = usize;
+            type Query = ();
+            type Answer = String;
+            const ANSWER_BYTES_MAX: usize = LIMIT;
+            fn apply(&mut self, bytes: usize, _: At) -> String {
+                "x".repeat(bytes)
+            }
+            fn read(&self, (): ()) -> String {
+                String::new()
+            }
+        }
+        /// Whether the response is kept, also through a snapshot, and the digest.
+        fn apply<const LIMIT: usize>(bytes: usize) -> (bool, Digest) {
+            let mut service = super::Service::<crate::Typed<Pad<LIMIT>>>::new(8);
+            let command = crate::Typed::<Pad<LIMIT>>::encode_command(&bytes).unwrap();
+            let result = service.apply(OpNumber(1), 0, BatchEntry::whole(1, 1, &command)).unwrap().to_vec();
+            (service, _) = super::Service::restore(&service.snapshot(OpNumber(1)).encode(), 8).unwrap();
+            assert!(service.lookup(1, 1) == Lookup::Cached(&result));
+            (!result.is_empty(), service.digest())
+        }
+        // A long string has a header of 5 bytes.
+        let most = LONG_ANSWER_BYTES_MAX - 5;
+        for (bytes, kept) in [(1000, (true, true)), (most, (false, true)), (most + 1, (false, false))] {
+            let (low, high) = (apply::<0>(bytes), apply::<{ usize::MAX }>(bytes));
+            assert_eq!(((low.0, high.0), low.1), (kept, high.1));
+        }
     }
 
     /// What no answer shows, a machine's own hash does.

@@ -23,7 +23,7 @@ use super::vitals::Monitor;
 use crate::app::{App, Typed};
 use crate::client::calls::Calls;
 use crate::client::queue::{Queue, join, lock};
-use crate::client::{Call, Reason, Ticket, WriteError, session, verbs};
+use crate::client::{Call, Reason, Ticket, WriteError, Writer, session, verbs};
 use crate::config::group::Group;
 use crate::machine::{Maker, StateMachine, Verb};
 
@@ -98,7 +98,7 @@ impl<A: App> Node<A> {
     }
 
     /// Replicates a command and returns its response. It is applied exactly once, across retransmissions and
-    /// leader changes.
+    /// leader changes. Concurrent writes are applied in any order; a [`Writer`] orders them.
     ///
     /// # Errors
     ///
@@ -133,7 +133,12 @@ impl<A: App> Node<A> {
     ///
     /// As for [`Self::write`]. It is always safe to retry.
     pub fn session(&self) -> Call<Ticket, WriteError> {
-        verbs::session(&self.raw.0.admin.queue)
+        self.raw.session(Vec::new())
+    }
+
+    /// Returns a new [`Writer`], for writes that are ordered, are fenced by view, or report their op.
+    pub fn writer(&self) -> Writer<A::Command, A::Answer> {
+        self.raw.writer().typed::<A>()
     }
 
     /// Performs a linearizable read: the response reflects every write that completed before it, through any
@@ -309,7 +314,7 @@ impl RawNode {
     }
 
     /// Replicates a command and returns its response. It is applied exactly once, across retransmissions and
-    /// leader changes.
+    /// leader changes. Concurrent writes are applied in any order; a [`Writer`] orders them.
     ///
     /// # Errors
     ///
@@ -321,6 +326,41 @@ impl RawNode {
     #[doc(alias = "propose")]
     pub fn write(&self, command: Vec<u8>) -> Call<Vec<u8>, WriteError> {
         Call::new(self.0.admin.queue.clone().submit(Verb::Write, command, None))
+    }
+
+    /// The byte-level counterpart of [`Node::write_as`].
+    ///
+    /// # Errors
+    ///
+    /// As for [`Node::write_as`].
+    pub fn write_as(&self, ticket: Ticket, command: Vec<u8>) -> Call<Vec<u8>, WriteError> {
+        Call::new(verbs::write_raw(self.0.admin.queue.clone(), command, Some(ticket)))
+    }
+
+    /// Opens a session and returns its first [`Ticket`]. Only a write registers a session, so pass a command that your state machine
+    /// accepts as a write and that changes nothing.
+    ///
+    /// # Errors
+    ///
+    /// As for [`Self::write`]. It is always safe to retry.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # fn example(node: electrode_replica::RawNode) -> Result<(), electrode_replica::WriteError> {
+    /// let ticket = node.session(b"add 0".to_vec()).wait()?;
+    /// let response = node.write_as(ticket, b"add 5".to_vec()).wait()?;
+    /// assert_eq!(node.write_as(ticket, b"add 5".to_vec()).wait()?, response);
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn session(&self, no_op: Vec<u8>) -> Call<Ticket, WriteError> {
+        verbs::session(&self.0.admin.queue, no_op)
+    }
+
+    /// Returns a new [`Writer`], for writes that are ordered, are fenced by view, or report their op.
+    pub fn writer(&self) -> Writer<Vec<u8>, Vec<u8>> {
+        Writer::raw(&self.0.admin.queue)
     }
 
     /// Performs a linearizable read: the response reflects every write that completed before it, through any

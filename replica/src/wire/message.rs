@@ -19,6 +19,7 @@
 //! | 14 | row of reads | 24 bytes | client requests, then zeros: room for the answer |
 //! | 15 | a kernel's answer to all of them | 32 bytes | of each reply its first 8 bytes and the result |
 //! | 16, 17 | recovery request and response, parsed in `wire::recovery` | 128 bytes | |
+//! | 18 | conditional write, parsed in `conditional` | 32 bytes | client request or part |
 //!
 //! Anybody can send a datagram, so parsing is strict: every byte is accounted for, reserved bytes are zero,
 //! and whatever does not fit is a [`MessageError`] that says what was wrong. Nothing here allocates.
@@ -28,6 +29,7 @@ use electrode::types::{ReplicaId, View};
 use zerocopy::byteorder::little_endian::{U16, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
+mod conditional;
 mod copy;
 mod part;
 mod roster;
@@ -39,6 +41,7 @@ mod vote;
 
 pub use super::fields::MessageError;
 use super::fields::{exact, is_zero, length, reserved, split};
+pub(crate) use conditional::Conditions;
 pub use copy::{COPY_HEADER_BYTES, CopyPart, GetCopy};
 pub use part::{Have, PART_HEADER_BYTES, Part, WINDOW_PARTS, checksum, window, window_end};
 pub use roster::{ChangePlace, Roster};
@@ -204,7 +207,7 @@ pub enum ReplyStatus {
     /// The session is not known (any more), so it is not known whether this request was executed before.
     /// Nothing was done now. Start a new session.
     SessionUnknown = 4,
-    /// A read was executed and its result does not fit: its length (u32) and
+    /// The request was executed and its result does not fit: its length (u32) and
     /// its checksum (u64) follow. The leader keeps it for a
     /// while; it is asked for with a [`Have`] and comes in parts.
     Large = 5,
@@ -234,7 +237,7 @@ pub struct ClientReply<'a> {
     pub status: ReplyStatus,
     /// Leader of `view`: where to send the next request.
     pub leader: ReplicaId,
-    /// View of the replica that answers.
+    /// View of the replica that answers. In `Ok` and `Large` for a conditional write, its commit number instead.
     pub view: View,
     /// Session.
     pub client: u64,
@@ -268,6 +271,9 @@ impl<'a> ClientReply<'a> {
     /// What a `BadRequest` says beside it if the write makes sense, and the state is as large as a member can hold. A client of
     /// the first release does not look at it.
     pub const FULL: &'static [u8] = b"full";
+
+    /// In a `BadRequest`: the write's view has ended, and no copy of the write was or will be applied.
+    pub(crate) const FENCED: &'static [u8] = b"fenced";
 
     /// What a `TryAgain` says beside it: too many requests are under way.
     pub const BUSY: &'static [u8] = b"busy";

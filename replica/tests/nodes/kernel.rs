@@ -69,4 +69,10 @@ fn every_write_is_applied_once_whatever_the_network_does() {
         while !heard.recv_timeout(std::time::Duration::from_secs(60)).unwrap().contains("accepts 1 and 2") {}
     }
     assert_eq!(nodes[1].write("home".into()).wait(), Ok(301));
+
+    for node in &nodes {
+        let (writer, page) = (node.writer(), node.status().id.to_string().repeat(1500));
+        let calls: Vec<_> = (0..20).map(|_| writer.send(page.clone()).wait().unwrap()).collect();
+        (1..).zip(calls).for_each(|(count, call)| assert_eq!(call.wait(), Ok(count)));
+    }
 }

@@ -15,6 +15,7 @@ mod privileged;
 mod readme;
 mod releases;
 mod requests;
+mod services;
 mod snapshots;
 mod unknown_fields;
 

@@ -53,7 +53,7 @@ impl<C> Session<C> {
             }
             ReplyStatus::Large => {
                 let large = reply.large().filter(|(bytes, _)| (1..=RESULT_BYTES_MAX).contains(bytes));
-                if let (Some((total_bytes, checksum)), true, None) = (large, self.is_read(), &self.download) {
+                if let (Some((total_bytes, checksum)), None) = (large, &self.download) {
                     // It is where the answer came from, which may have taken so long that another one was asked since.
                     if reply.leader.index() < group.members().len() {
                         self.turn_to(reply.leader.index());

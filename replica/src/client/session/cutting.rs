@@ -13,7 +13,7 @@ impl<C> Session<C> {
     /// short ones, and so do those that follow for a while.
     pub(super) fn send_short(&mut self, group: &Group) {
         if !self.upload.as_ref().is_some_and(|upload| upload.is_delivered())
-            && self.cut(group.payload_bytes(true))
+            && self.cut(group.payload_bytes(true) - self.headroom)
         {
             self.short_for = SHORT_FOR;
         }

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 
 /// What is kept has a size.
-pub(super) trait Size {
+pub(in crate::core) trait Size {
     /// Bytes that count against [`Limits::bytes`].
     fn size(&self) -> usize;
 }
 
 /// How much is kept.
 #[derive(Debug)]
-pub(super) struct Limits {
+pub(in crate::core) struct Limits {
     pub entries: usize,
     /// Of all entries together. One alone may be larger.
     pub bytes: usize,
@@ -27,7 +27,7 @@ struct Entry<T> {
 
 /// At most one value a session, of one of its requests. Whoever was silent for the longest time makes room.
 #[derive(Debug)]
-pub(super) struct Kept<T> {
+pub(in crate::core) struct Kept<T> {
     /// Ordered, so that the same history drops the same entries wherever it is replayed.
     by_client: BTreeMap<u64, Entry<T>>,
     bytes: usize,

@@ -11,7 +11,6 @@ use crate::core::{Action, BatchFlaw, Fatal, Replica, Role};
 use crate::digest::Chain;
 use crate::machine::StateMachine;
 use crate::wire::batch;
-use crate::wire::message::ReplyStatus;
 
 /// Decides when a snapshot replaces the stored log.
 #[derive(Debug, Default)]
@@ -144,12 +143,8 @@ impl<M: StateMachine> Replica<M> {
                 .map_err(|halt| Fatal::Halted { op, reason: halt.0 })?;
             state.mark_applied(op);
             ctx.counters.ops_applied += 1;
-            if state.is_leader()
-                && entry.is_last_part()
-                && let Some((caller, result)) =
-                    self.sessions.complete(entry.client, entry.request).zip(result)
-            {
-                caller.reply(ctx, state, ReplyStatus::Ok, result);
+            if state.is_leader() && entry.is_last_part() {
+                self.sessions.complete(ctx, state, &self.peers, (entry.client, entry.request), result);
             }
         }
         if state.applied() < last.min(state.commit()) { Err(malformed(BatchFlaw::Count)) } else { Ok(()) }

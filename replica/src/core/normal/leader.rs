@@ -134,6 +134,24 @@ impl<M: StateMachine> Replica<M> {
         for _ in 0..ops.min(RECLAIM_OPS).min(self.ctx.config.window_ops.div_ceil(2)) {
             self.pipeline.push_barrier(&mut self.ctx);
         }
+        if let Some(timer_ms) = self.service.machine().next_timer_ms() {
+            self.drive_timer(timer_ms, time_ms, is_due);
+        }
+    }
+
+    /// Orders a no-op once the state machine's timer is due. A timer that the last op left overdue waits for the periodic check, so that
+    /// one that is never cleared cannot flood the log.
+    fn drive_timer(&mut self, timer_ms: u64, time_ms: u64, is_periodic_check: bool) {
+        let Self { ctx, state, leader, .. } = self;
+        if timer_ms > time_ms {
+            // An early heartbeat provides the wake-up.
+            let due_at = ctx.now.saturating_add((timer_ms - time_ms).saturating_mul(1_000_000));
+            leader.heartbeat_at = leader.heartbeat_at.min(due_at);
+        } else if state.applied() == state.last_op()
+            && (is_periodic_check || timer_ms > self.service.clock_ms())
+        {
+            self.pipeline.ensure_next_op(ctx, state);
+        }
     }
 
     /// Skips the wait for the next check. Returns whether anything has expired.

@@ -6,12 +6,15 @@ use electrode::endpoint::Rests;
 use electrode::types::{OpNumber, ReplicaId, View};
 
 use crate::core::peers::UNBOUNDED;
+use crate::core::plant::Plant;
 use crate::core::read::{Asked, Source};
-use crate::core::sessions::{Caller, Novelty};
+use crate::core::sessions::{Caller, EarlyWrite, Novelty};
 use crate::core::{Replica, Role, Warning};
 use crate::machine::{Changes, StateMachine, Verb};
 use crate::wire::info::Version;
-use crate::wire::message::{ClientReply, ClientRequest, GetCopy, Have, LOCAL, Part, READ, ReplyStatus};
+use crate::wire::message::{
+    ClientReply, ClientRequest, Conditions, GetCopy, Have, LOCAL, Packet, Part, READ, ReplyStatus,
+};
 use crate::wire::place::Place;
 
 /// Member addresses in the response to a leader query. They keep it within three times the size of the query.
@@ -25,9 +28,45 @@ pub struct Quota {
     is_reported: bool,
 }
 
+#[derive(Copy, Clone, PartialEq, Eq)]
+enum Admission {
+    Accepted,
+    /// A retry may be accepted.
+    Postponed,
+    /// The write is a duplicate, or was rejected.
+    Dropped,
+}
+
 impl<M: StateMachine> Replica<M> {
     /// A client's request arrived.
     pub fn on_request(&mut self, now: u64, from: SocketAddr, request: ClientRequest<'_>) {
+        self.route_request(now, from, request, None);
+    }
+
+    /// A fragment of a client's request arrived.
+    pub fn on_part(&mut self, now: u64, from: SocketAddr, part: Part<'_>) {
+        self.route_part(now, from, part, None);
+    }
+
+    /// Handles a conditional write or a fragment of one. Returns false for any other datagram.
+    pub(crate) fn on_conditional(&mut self, now: u64, from: SocketAddr, datagram: &[u8]) -> bool {
+        match Conditions::parse(datagram) {
+            Some((conditions, Packet::Request(request))) => {
+                self.route_request(now, from, request, Some(&conditions))
+            }
+            Some((conditions, Packet::Part(part))) => self.route_part(now, from, part, Some(&conditions)),
+            _ => return false,
+        }
+        true
+    }
+
+    fn route_request(
+        &mut self,
+        now: u64,
+        from: SocketAddr,
+        request: ClientRequest<'_>,
+        conditions: Option<&Conditions>,
+    ) {
         self.ctx.advance(now);
         self.ctx.counters.requests += 1;
         let (caller, command) = (Caller::of(from, request), request.command);
@@ -35,7 +74,7 @@ impl<M: StateMachine> Replica<M> {
             return;
         }
         if self.state.is_leader() {
-            self.serve(caller, command);
+            self.serve(caller, command, conditions);
         } else if !(self.state.is_follower()
             && self.reads.quorum.push(&mut self.ctx, self.service.machine(), caller, command))
         {
@@ -43,8 +82,7 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    /// A fragment of a client's request arrived.
-    pub fn on_part(&mut self, now: u64, from: SocketAddr, part: Part<'_>) {
+    fn route_part(&mut self, now: u64, from: SocketAddr, part: Part<'_>, conditions: Option<&Conditions>) {
         self.ctx.advance(now);
         let caller =
             Caller { address: from, client: part.client, request: part.request, attempt: part.attempt };
@@ -57,11 +95,11 @@ impl<M: StateMachine> Replica<M> {
             if part.asks {
                 self.reject_as_bad(caller);
             }
-        } else if part.asks && part.request & READ == 0 && !self.is_new_write(caller) {
+        } else if part.asks && part.request & READ == 0 && !self.is_new_write(caller, conditions.is_some()) {
             self.sessions.discard_fragments(caller);
         } else if let Some(command) = self.sessions.add_fragment(&mut self.ctx, from, &part) {
             self.ctx.counters.requests += 1;
-            if self.serve(caller, &command) {
+            if self.serve(caller, &command, conditions) {
                 self.sessions.keep_command(self.ctx.now, caller, command);
             }
         }
@@ -106,40 +144,85 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Handles a complete request at the leader. Returns whether it is a write that the client will retry.
-    fn serve(&mut self, caller: Caller, command: &[u8]) -> bool {
+    fn serve(&mut self, caller: Caller, command: &[u8], conditions: Option<&Conditions>) -> bool {
         // Client 0 is the leader itself.
         let is_valid =
             caller.request != 0 && caller.client != 0 && command.len() <= self.ctx.config.command_bytes_max();
         let asked = if caller.request & READ == 0 { Verb::Write } else { Verb::Read };
         match self.service.machine().check(command, asked).filter(|_| is_valid) {
+            // A read would bypass the conditions, and would never admit its successor.
+            Some(Verb::Read) if conditions.is_some() => self.reject_as_bad(caller),
             Some(Verb::Read) if self.reads.push(&mut self.ctx, &self.state, caller, command) => {}
             Some(Verb::Read) => self.reject_for_now(caller),
             // A write with a read's number would make its session skip the numbers in between.
-            Some(Verb::Write) if asked == Verb::Write => return self.serve_write(caller, command),
+            Some(Verb::Write) if asked == Verb::Write => {
+                return self.serve_write(caller, command, conditions);
+            }
             _ => self.reject_as_bad(caller),
         }
         false
     }
 
-    fn serve_write(&mut self, caller: Caller, command: &[u8]) -> bool {
+    /// Admits a write, and then the buffered writes that are ordered after it.
+    fn serve_write(&mut self, caller: Caller, command: &[u8], conditions: Option<&Conditions>) -> bool {
+        let first = self.admit_write(caller, command, conditions);
+        let (mut last, mut admission) = (caller, first);
+        while conditions.is_some()
+            && admission == Admission::Accepted
+            && let Some(next) = self.sessions.early.take_successor(last)
+        {
+            self.sessions.discard_fragments(next.caller);
+            (last, admission) =
+                (next.caller, self.admit_write(next.caller, &next.command, Some(&next.conditions)));
+        }
+        first == Admission::Postponed
+    }
+
+    fn admit_write(&mut self, caller: Caller, command: &[u8], conditions: Option<&Conditions>) -> Admission {
         if !self.state.view_version().has_gated_writes() && self.service.machine().is_recent(command) {
             self.upgrade_for(caller);
-            return false;
+            return Admission::Dropped;
         }
-        if !self.is_new_write(caller) {
-            return false;
+        if !self.is_new_write(caller, conditions.is_some()) {
+            return Admission::Dropped;
+        }
+        if let Some(unmet) = conditions.and_then(|conditions| self.enforce(caller, command, *conditions)) {
+            return unmet;
         }
         let has_time =
             self.time.confirm(&mut self.ctx, &self.state, &mut self.peers, self.service.clock_ms());
         if has_time && !self.is_within_quota(caller, command) {
-            return false;
+            return Admission::Dropped;
         }
         if !has_time || !self.pipeline.push_write(&self.ctx, &self.state, caller, command) {
             self.reject_for_now(caller);
-            return true;
+            return Admission::Postponed;
         }
-        self.sessions.accept(&mut self.ctx, caller);
-        false
+        self.sessions.accept(&mut self.ctx, caller, conditions.is_some());
+        Admission::Accepted
+    }
+
+    /// Rejects a new write outside its view (W2), or buffers it until its predecessor is accepted (W1). `None` if it may proceed.
+    fn enforce(&mut self, caller: Caller, command: &[u8], conditions: Conditions) -> Option<Admission> {
+        let Self { ctx, state, sessions, .. } = self;
+        if let Some(view) = conditions.view.filter(|view| *view != state.view() && !ctx.planted(Plant::W2)) {
+            // Until an op of this view is applied, a copy that the old leader accepted can still take effect.
+            let is_final = state.applied() > self.leader.view_start(state).length || ctx.planted(Plant::W3);
+            if view < state.view() && is_final {
+                caller.reply(ctx, state, ReplyStatus::BadRequest, ClientReply::FENCED);
+                return Some(Admission::Dropped);
+            }
+            self.reject_for_now(caller);
+            return Some(Admission::Postponed);
+        }
+        let missing = conditions
+            .after
+            .filter(|after| !sessions.is_ordered(&self.service, *after) && !ctx.planted(Plant::W1))?;
+        let write = EarlyWrite { caller, command: command.to_vec(), conditions };
+        if let Some(older_copy) = sessions.early.insert(ctx.now, missing, write) {
+            self.reject_for_now(older_copy);
+        }
+        Some(Admission::Postponed)
     }
 
     /// A member of version 1 would apply a version-gated write as an error and diverge, so the group first moves to a view that excludes it.
@@ -160,8 +243,15 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// If the write is not new, its client gets a reply now or when it commits.
-    fn is_new_write(&mut self, caller: Caller) -> bool {
-        match self.sessions.deduplicate(&mut self.ctx, &self.state, &self.service, caller) {
+    fn is_new_write(&mut self, caller: Caller, is_conditional: bool) -> bool {
+        match self.sessions.deduplicate(
+            &mut self.ctx,
+            &self.state,
+            &self.peers,
+            &self.service,
+            caller,
+            is_conditional,
+        ) {
             Novelty::New => return true,
             Novelty::Known => {}
             // The session's first write may be among the inherited ops.

@@ -28,7 +28,11 @@ impl Caller {
     /// A result that does not fit a datagram is sent empty.
     pub fn reply(self, ctx: &mut Context, state: &State, status: ReplyStatus, result: &[u8]) {
         let reply = self.response(state, status, fitting(result, ctx.config.part_bytes_max()));
-        ctx.responses.note(&reply);
+        self.send(ctx, &reply);
+    }
+
+    pub(super) fn send(self, ctx: &mut Context, reply: &ClientReply<'_>) {
+        ctx.responses.note(reply);
         ctx.send_datagram(self.address, reply.encoded_bytes(), |out| reply.encode(out));
     }
 

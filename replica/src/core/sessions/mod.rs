@@ -3,24 +3,29 @@
 //! It ends with the leadership, and clients then start again. The replicated part is the [client table](super::client_table).
 
 mod caller;
+mod reorder;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use bytes::Bytes;
+use electrode::types::View;
 
 use super::client_table::Lookup;
 use super::context::Context;
 use super::in_flight::{InFlight, InFlightLookup};
 use super::large::{Added, Allowance, Assemblies, RESULT_BYTES_MAX, Results, Validator};
+use super::peers::Peers;
 use super::plant::Plant;
 use super::service::Service;
 use super::state::State;
-use crate::machine::StateMachine;
+use crate::machine::{ANSWER_BYTES_MAX, StateMachine};
 use crate::wire::message::{
-    ClientReply, Have, PART_HEADER_BYTES, Part, ReplyStatus, Sack, window, window_end,
+    ClientReply, Have, PART_HEADER_BYTES, Part, ReplyStatus, Sack, part_bytes_max, window, window_end,
 };
 pub use caller::{Caller, fitting};
+pub use reorder::EarlyWrite;
+use reorder::ReorderBuffer;
 
 /// The result of deduplicating a write.
 pub enum Novelty {
@@ -33,6 +38,9 @@ pub enum Novelty {
 #[derive(Debug, Default)]
 pub struct Sessions {
     in_flight: InFlight,
+    /// The sessions and numbers of the conditional writes in flight.
+    conditional: BTreeSet<(u64, u64)>,
+    pub early: ReorderBuffer,
     assemblies: Assemblies,
     results: Results,
     validator: Validator,
@@ -43,7 +51,7 @@ pub struct Sessions {
 impl Sessions {
     /// Call when the role has changed.
     pub fn reset(&mut self) {
-        (self.in_flight, self.assemblies, self.results) = Default::default();
+        (self.in_flight, self.conditional, self.early, self.assemblies, self.results) = Default::default();
     }
 
     #[cfg(any(test, feature = "simulation"))]
@@ -54,6 +62,7 @@ impl Sessions {
     pub fn expire(&mut self, now: u64) {
         self.assemblies.expire(now);
         self.results.expire(now);
+        self.early.expire(now);
     }
 
     /// Looks a write up, and answers it if it is stale or already applied.
@@ -61,8 +70,10 @@ impl Sessions {
         &mut self,
         ctx: &mut Context,
         state: &State,
+        peers: &Peers,
         service: &Service<impl StateMachine>,
         caller: Caller,
+        is_conditional: bool,
     ) -> Novelty {
         let Caller { address, client, request, .. } = caller;
         if ctx.planted(Plant::B4) && self.accepted.get(&client) >= Some(&request) {
@@ -78,18 +89,31 @@ impl Sessions {
                 return Novelty::Known;
             }
         };
-        let (counter, status, result) = match lookup {
+        match lookup {
             Lookup::Unknown if request != 1 || service.was_evicted(client) => return Novelty::UnknownSession,
             Lookup::New | Lookup::Unknown => return Novelty::New,
-            Lookup::Stale => (&mut ctx.counters.requests_stale, ReplyStatus::Stale, &[][..]),
-            Lookup::Cached(result) => (&mut ctx.counters.requests_cached, ReplyStatus::Ok, result),
-        };
-        *counter += 1;
-        caller.reply(ctx, state, status, result);
+            Lookup::Stale => {
+                ctx.counters.requests_stale += 1;
+                caller.reply(ctx, state, ReplyStatus::Stale, &[]);
+            }
+            Lookup::Cached(result) => {
+                ctx.counters.requests_cached += 1;
+                self.reply_applied(ctx, state, peers, caller, is_conditional, result);
+            }
+        }
         Novelty::Known
     }
 
-    pub fn accept(&mut self, ctx: &mut Context, caller: Caller) {
+    /// Whether a write is applied, or precedes whatever this leader accepts from now on.
+    pub fn is_ordered(&self, service: &Service<impl StateMachine>, (client, request): (u64, u64)) -> bool {
+        self.in_flight.has_reached(client, request)
+            || matches!(service.lookup(client, request), Lookup::Cached(_) | Lookup::Stale)
+    }
+
+    pub fn accept(&mut self, ctx: &mut Context, caller: Caller, is_conditional: bool) {
+        if is_conditional {
+            self.conditional.insert((caller.client, caller.request));
+        }
         ctx.counters.requests_accepted += 1;
         self.in_flight.insert(caller.client, caller.request, caller.address);
         if ctx.planted(Plant::B4) {
@@ -97,9 +121,44 @@ impl Sessions {
         }
     }
 
-    /// A write was applied. Returns who waits for it.
-    pub fn complete(&mut self, client: u64, request: u64) -> Option<Caller> {
-        Some(Caller { address: self.in_flight.complete(client, request)?, client, request, attempt: 0 })
+    /// The last op of a write was applied. Replies to whoever waits for it, unless the op was a duplicate and has no result.
+    pub fn complete(
+        &mut self,
+        ctx: &mut Context,
+        state: &State,
+        peers: &Peers,
+        (client, request): (u64, u64),
+        result: Option<&[u8]>,
+    ) {
+        let is_conditional = !self.conditional.is_empty() && self.conditional.remove(&(client, request));
+        if let Some((address, result)) = self.in_flight.complete(client, request).zip(result) {
+            let caller = Caller { address, client, request, attempt: 0 };
+            self.reply_applied(ctx, state, peers, caller, is_conditional, result);
+        }
+    }
+
+    fn reply_applied(
+        &mut self,
+        ctx: &mut Context,
+        state: &State,
+        peers: &Peers,
+        caller: Caller,
+        is_conditional: bool,
+        result: &[u8],
+    ) {
+        let description;
+        let mut reply = if result.len() <= ANSWER_BYTES_MAX
+            || result.len() <= part_bytes_max(peers.client_payload_bytes())
+        {
+            caller.response(state, ReplyStatus::Ok, fitting(result, ctx.config.part_bytes_max()))
+        } else {
+            description = self.keep_result(ctx.now, caller, result);
+            caller.response(state, ReplyStatus::Large, &description)
+        };
+        if is_conditional {
+            reply.view = View(state.commit().0);
+        }
+        caller.send(ctx, &reply);
     }
 
     /// Returns the command once it is complete. Only fragments that ask for it are acknowledged.
@@ -136,15 +195,15 @@ impl Sessions {
 
     /// Keeps a result that does not fit a datagram, and tells the client to pull it.
     pub fn offer_result(&mut self, ctx: &mut Context, state: &State, caller: Caller, result: &[u8]) {
+        let description = self.keep_result(ctx.now, caller, result);
+        caller.reply(ctx, state, ReplyStatus::Large, &description);
+    }
+
+    /// Returns the description for a `Large` reply.
+    fn keep_result(&mut self, now: u64, caller: Caller, result: &[u8]) -> [u8; 12] {
         debug_assert!(result.len() <= RESULT_BYTES_MAX);
-        caller.reply(ctx, state, ReplyStatus::Large, &ClientReply::describe_large(result));
-        self.results.keep(
-            ctx.now,
-            caller.address,
-            caller.client,
-            caller.request,
-            Bytes::copy_from_slice(result),
-        );
+        self.results.keep(now, caller.address, caller.client, caller.request, Bytes::copy_from_slice(result));
+        ClientReply::describe_large(result)
     }
 
     /// Sends the block of a result that `have` requests. Returns false if it is gone or belongs to another address.

@@ -30,9 +30,11 @@ mod resend;
 mod resume;
 mod suspicion;
 mod tails;
+mod timers;
 mod versions;
 mod view_change;
 mod votes;
+mod writers;
 
 use super::*;
 use crate::core::log::LogEntry;

@@ -3,11 +3,11 @@
 use super::*;
 use crate::wire::peer::{ViewStart, Vote};
 
-fn vote(last_normal_view: u64, last_op: u64, commit: u64) -> Vote {
+pub(super) fn vote(last_normal_view: u64, last_op: u64, commit: u64) -> Vote {
     Vote { last_normal_view: View(last_normal_view), last_op: op(last_op), commit: op(commit) }
 }
 
-fn votes(view: u64, vote: Vote) -> PeerMessage {
+pub(super) fn votes(view: u64, vote: Vote) -> PeerMessage {
     PeerMessage::DoViewChange { view: View(view), vote }
 }
 
@@ -55,7 +55,7 @@ fn a_vote_comes_after_the_drain_and_after_the_view_is_on_disk() {
 }
 
 /// A new leader with its own vote cast; its log holds ops 1 and 2 of view 0, the first of them committed.
-fn candidate() -> Replica {
+pub(super) fn candidate() -> Replica {
     let mut replica = follower(1, 3);
     logs(&mut replica, 0, 1, "a");
     logs(&mut replica, 0, 2, "b");

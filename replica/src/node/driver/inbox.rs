@@ -113,6 +113,7 @@ impl Inbox {
                     sender.into_iter().for_each(|sender| self.path_mtu.hear(sender, nonce));
                 }
                 Ok(Packet::StatusRequest { .. } | Packet::ChangeVote(_) | Packet::ChangePlace(_)) => {}
+                Err(_) if replica.on_conditional(now, from, payload) => {}
                 Err(_) if self.wishes.len() < STATUS_MAX => {
                     self.wishes.extend(
                         recovery::Request::parse(payload).map(|request| (from, Wish::Recovery(request))),

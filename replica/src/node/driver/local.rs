@@ -31,6 +31,7 @@ pub(super) fn deliver<M: StateMachine>(replica: &mut Replica<M>, now: u64, from:
         Ok(Packet::Request(request)) => replica.on_request(now, from, request),
         Ok(Packet::Part(part)) => replica.on_part(now, from, part),
         Ok(Packet::Have(have)) => replica.on_have(now, from, have),
+        Err(_) if replica.on_conditional(now, from, payload) => {}
         _ => debug_assert!(false, "a session sends nothing else"),
     }
 }

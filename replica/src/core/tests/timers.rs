@@ -1,0 +1,57 @@
+//! Timers of the state machine (L17).
+
+use super::*;
+use crate::{App, At, Changes, Typed};
+
+const START_MS: u64 = 1_700_000_000_000;
+
+/// Has one timer, 123 ms after the start, and records when it fires.
+#[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+struct Alarm<const CLEARS: bool>(Vec<u64>);
+
+impl<const CLEARS: bool> App for Alarm<CLEARS> {
+    type Command = ();
+    type Query = ();
+    type Answer = ();
+    fn apply(&mut self, (): (), _: At) {}
+    fn read(&self, (): ()) {}
+    fn next_timer_ms(&self) -> Option<u64> {
+        (self.0.is_empty() || !CLEARS).then_some(START_MS + 123)
+    }
+    fn on_timer(&mut self, at: At) {
+        self.0.push(at.time_ms() - START_MS);
+    }
+}
+
+/// Runs a lone leader for a second, and wakes it only at its deadlines.
+fn idle_leader<A: App>() -> crate::core::Replica<Typed<A>> {
+    let (mut replica, mut now) = (crate::core::Replica::new(0, config(0, 1)).unwrap(), 0);
+    replica.watch_changes(true);
+    while now < 1000 * MS {
+        replica.set_wall_clock(START_MS + now / MS);
+        replica.on_tick(now);
+        while let Some(action) = replica.next_action() {
+            if let Action::Prepare { last, .. } = action {
+                assert!(last < op(100), "no-ops flood the log");
+                replica.on_quorum(now, last);
+            }
+        }
+        now = replica.next_deadline().unwrap();
+    }
+    replica
+}
+
+#[test]
+fn a_timer_fires_on_time_with_one_op_and_invalidates_the_read_cache() {
+    let (mut replica, mut changes) = (idle_leader::<Alarm<true>>(), Changes::default());
+    assert_eq!(replica.service().machine().0.0, [123]);
+    assert_eq!(replica.applied(), op(1));
+    replica.take_changes(&mut changes);
+    assert!(changes.all);
+}
+
+#[test]
+fn a_timer_that_is_never_cleared_fires_about_once_per_heartbeat() {
+    let fired = idle_leader::<Alarm<false>>().service().machine().0.0.len();
+    assert!((10..=20).contains(&fired), "{fired}");
+}
