@@ -94,6 +94,9 @@ plants! {
     V3, "M9", "in a story only: a voter is removed for good without being demoted first";
     J1, "L18", "with a slow state machine only: the leader announces commits that it has not applied";
     J2, "L18", "with a slow state machine only: a lease starts before the inherited ops are applied";
+    W1, "W1", "unit test only: an ordered write is admitted before its predecessor";
+    W2, "W2", "unit test only: a fenced write is admitted in any view";
+    W3, "W2", "unit test only: a write is reported as fenced before the new view has applied an op";
 }
 
 impl Plant {
@@ -105,6 +108,11 @@ impl Plant {
     /// Whether it takes a state machine that lags behind the commits, which no seed draws.
     pub fn needs_slow_machine(self) -> bool {
         matches!(self, Self::J1 | Self::J2)
+    }
+
+    /// Whether it affects only a [`Writer`](crate::Writer). The simulator's clients use none, so unit tests catch it.
+    pub fn needs_writer(self) -> bool {
+        matches!(self, Self::W1 | Self::W2 | Self::W3)
     }
 
     /// Whether it is in the model of the kernel's side or in how that outlives its process, and not in what ships:
@@ -175,7 +183,7 @@ mod tests {
             let one = Plants::from(*plant);
             assert_eq!(Plant::ALL.iter().filter(|p| one.has(**p)).collect::<Vec<_>>(), [plant]);
         }
-        assert_eq!(Plant::ALL.len(), 57);
+        assert_eq!(Plant::ALL.len(), 60);
         assert!("A10".parse::<Plant>().is_err());
     }
 }

@@ -90,7 +90,7 @@ impl<M: StateMachine> Replica<M> {
     /// # Panics
     /// While a driver runs a job of the state machine.
     pub fn service(&self) -> &Service<M> {
-        self.executor.service().expect("no job is running")
+        self.executor.idle_service()
     }
 
     /// Whether a driver runs a job of the state machine.

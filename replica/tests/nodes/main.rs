@@ -16,6 +16,7 @@ mod readme;
 mod releases;
 mod requests;
 mod slow_machine;
+mod services;
 mod snapshots;
 mod unknown_fields;
 

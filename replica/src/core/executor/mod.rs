@@ -72,6 +72,11 @@ impl<M: StateMachine> Executor<M> {
         self.job.as_ref().map(|job| &job.service)
     }
 
+    /// The state, for a caller that knows that no job is running.
+    pub fn idle_service(&self) -> &Service<M> {
+self.service().expect("no job is running")
+}
+
     /// Like [`Self::service`], but includes a restored state that waits for the running job.
     pub fn latest_service(&self) -> Option<&Service<M>> {
         self.service().or(self.replacement.as_ref())

@@ -109,9 +109,8 @@ impl<M: StateMachine> Replica<M> {
             executor::encode(ctx, snapshot, request.in_parts);
         }
         for (client, request, response) in results.writes.drain(..) {
-            if let Some((caller, response)) = self.sessions.complete(client, request).zip(response) {
-                caller.reply(ctx, state, ReplyStatus::Ok, &results.bytes[response]);
-            }
+let response = response.map(|range| &results.bytes[range]);
+self.sessions.complete(ctx, state, &self.peers, (client, request), response);
         }
         if let Some(fatal) = results.failure.take() {
             state.stop(ctx, fatal);
@@ -134,8 +133,8 @@ impl<M: StateMachine> Replica<M> {
                 ctx.warn(Warning::QuestionPanicked);
                 caller.reply(ctx, state, ReplyStatus::BadRequest, &[]);
             }
-            (_, None) => self.route(caller, &read.query, false),
-            (ReadKind::Leader, _) if !state.is_leader() => self.route(caller, &read.query, false),
+            (_, None) => self.route(caller, &read.query, None, false),
+            (ReadKind::Leader, _) if !state.is_leader() => self.route(caller, &read.query, None, false),
             (ReadKind::Leader, Some(result)) if result.len() > self.peers.client_result_bytes() => {
                 self.sessions.offer_result(ctx, state, caller, result)
             }

@@ -3,13 +3,14 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use crate::core::sessions::Caller;
+use crate::wire::message::Conditions;
 
 const REQUESTS_MAX: usize = 1 << 15;
 const BYTES_MAX: usize = 64 << 20;
 
 #[derive(Debug, Default)]
 pub struct Deferred {
-    queue: VecDeque<(Caller, Vec<u8>)>,
+    queue: VecDeque<(Caller, Vec<u8>, Option<Conditions>)>,
     /// The requests in the queue that still need a reply.
     open: BTreeSet<(u64, u64)>,
     bytes: usize,
@@ -17,11 +18,11 @@ pub struct Deferred {
 
 impl Deferred {
     /// Keeps one copy of each request. Returns false if the queue is full.
-    pub fn push(&mut self, caller: Caller, command: &[u8]) -> bool {
+    pub fn push(&mut self, caller: Caller, command: &[u8], conditions: Option<&Conditions>) -> bool {
         let has_room = self.queue.len() < REQUESTS_MAX && self.bytes + command.len() <= BYTES_MAX;
         if has_room && self.open.insert(caller.id()) {
             self.bytes += command.len();
-            self.queue.push_back((caller, command.to_vec()));
+            self.queue.push_back((caller, command.to_vec(), conditions.copied()));
         }
         has_room
     }
@@ -33,12 +34,12 @@ impl Deferred {
     }
 
     #[inline]
-    pub fn pop(&mut self) -> Option<(Caller, Vec<u8>)> {
+    pub fn pop(&mut self) -> Option<(Caller, Vec<u8>, Option<Conditions>)> {
         loop {
-            let (caller, command) = self.queue.pop_front()?;
+            let (caller, command, conditions) = self.queue.pop_front()?;
             self.bytes -= command.len();
             if self.open.remove(&caller.id()) {
-                return Some((caller, command));
+                return Some((caller, command, conditions));
             }
         }
     }

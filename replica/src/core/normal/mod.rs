@@ -1,5 +1,6 @@
-//! Normal operation (VR section 4.1). `leader`, `follower`, `requests`, `store` and `apply` connect the components to the replica's inputs.
+//! Normal operation (VR section 4.1). `leader`, `follower`, `requests`, `admission`, `store` and `apply` connect the components to the replica's inputs.
 
+mod admission;
 mod apply;
 mod check_quorum;
 mod deferred;
@@ -12,5 +13,5 @@ mod store;
 pub use deferred::Deferred;
 pub use follower::Follower;
 pub use leader::Leader;
-pub use requests::Quota;
+pub use admission::Quota;
 pub use store::SnapshotTrigger;

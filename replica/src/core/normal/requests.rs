@@ -1,4 +1,4 @@
-//! Routes client requests to the read paths, and admits writes to the pipeline.
+//! Routes client requests to the read paths or to write admission.
 
 use std::net::SocketAddr;
 
@@ -6,57 +6,75 @@ use electrode::endpoint::Rests;
 use electrode::types::{OpNumber, ReplicaId, View};
 
 use crate::core::executor::{Read, ReadKind};
-use crate::core::peers::UNBOUNDED;
 use crate::core::read::{Asked, cache_entry};
 use crate::core::service::Service;
-use crate::core::sessions::{Caller, Novelty};
-use crate::core::{Replica, Role, Warning};
+use crate::core::sessions::Caller;
+use crate::core::{Replica, Role};
 use crate::machine::{Changes, StateMachine, Verb};
-use crate::wire::info::Version;
-use crate::wire::message::{ClientReply, ClientRequest, GetCopy, Have, LOCAL, Part, READ, ReplyStatus};
+use crate::wire::message::{
+    ClientReply, ClientRequest, Conditions, GetCopy, Have, LOCAL, Packet, Part, READ, ReplyStatus,
+};
 use crate::wire::place::Place;
 
 /// Member addresses in the response to a leader query. They keep it within three times the size of the query.
 const ADDRESSES_PER_QUERY: usize = 3;
 
-/// The leader refuses writes that could make the state larger than a voter can hold. They enter no log, so replicas stay equal
-/// whatever their limits are.
-#[derive(Debug, Default)]
-pub struct Quota {
-    pub refused_writes: u64,
-    is_reported: bool,
-}
-
 impl<M: StateMachine> Replica<M> {
     /// A client's request arrived.
     pub fn on_request(&mut self, now: u64, from: SocketAddr, request: ClientRequest<'_>) {
+        self.route_request(now, from, request, None);
+    }
+
+    /// A fragment of a client's request arrived.
+    pub fn on_part(&mut self, now: u64, from: SocketAddr, part: Part<'_>) {
+        self.route_part(now, from, part, None);
+    }
+
+    /// Handles a conditional write or a fragment of one. Returns false for any other datagram.
+    pub(crate) fn on_conditional(&mut self, now: u64, from: SocketAddr, datagram: &[u8]) -> bool {
+        match Conditions::parse(datagram) {
+            Some((conditions, Packet::Request(request))) => {
+                self.route_request(now, from, request, Some(&conditions))
+            }
+            Some((conditions, Packet::Part(part))) => self.route_part(now, from, part, Some(&conditions)),
+            _ => return false,
+        }
+        true
+    }
+
+    fn route_request(
+        &mut self,
+        now: u64,
+        from: SocketAddr,
+        request: ClientRequest<'_>,
+        conditions: Option<&Conditions>,
+    ) {
         self.ctx.advance(now);
         self.ctx.counters.requests += 1;
         let (caller, command) = (Caller::of(from, request), request.command);
         if !self.read_stale(caller, command) {
-            self.route(caller, command, true);
+            self.route(caller, command, conditions, true);
         }
     }
 
-    pub(super) fn route(&mut self, caller: Caller, command: &[u8], follower_may_read: bool) {
+    pub(super) fn route(&mut self, caller: Caller, command: &[u8], conditions: Option<&Conditions>, follower_may_read: bool) {
         if self.hold_for_successor(caller) {
             return;
         }
         if self.state.is_leader() {
-            self.serve(caller, command);
+            self.serve(caller, command, conditions);
         } else if !(follower_may_read && self.read_as_follower(caller, command)) {
             self.reject_as_non_leader(caller);
         }
     }
 
     pub(super) fn serve_deferred(&mut self) {
-        while let Some((caller, command)) = self.deferred.pop() {
-            self.route(caller, &command, false);
+        while let Some((caller, command, conditions)) = self.deferred.pop() {
+            self.route(caller, &command, conditions.as_ref(), false);
         }
     }
 
-    /// A fragment of a client's request arrived.
-    pub fn on_part(&mut self, now: u64, from: SocketAddr, part: Part<'_>) {
+    fn route_part(&mut self, now: u64, from: SocketAddr, part: Part<'_>, conditions: Option<&Conditions>) {
         self.ctx.advance(now);
         let caller =
             Caller { address: from, client: part.client, request: part.request, attempt: part.attempt };
@@ -72,12 +90,12 @@ impl<M: StateMachine> Replica<M> {
         } else if part.asks
             && part.request & READ == 0
             && !self.is_job_running()
-            && !self.is_new_write(caller)
+            && !self.is_new_write(caller, conditions.is_some())
         {
             self.sessions.discard_fragments(caller);
         } else if let Some(command) = self.sessions.add_fragment(&mut self.ctx, from, &part) {
             self.ctx.counters.requests += 1;
-            if self.serve(caller, &command) {
+            if self.serve(caller, &command, conditions) {
                 self.sessions.keep_command(self.ctx.now, caller, command);
             }
         }
@@ -122,9 +140,9 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Handles a complete request at the leader. Returns whether it is a write that the client will retry.
-    fn serve(&mut self, caller: Caller, command: &[u8]) -> bool {
+    fn serve(&mut self, caller: Caller, command: &[u8], conditions: Option<&Conditions>) -> bool {
         if self.is_job_running() {
-            let is_full = !self.deferred.push(caller, command);
+            let is_full = !self.deferred.push(caller, command, conditions);
             if is_full {
                 self.reject_for_now(caller);
             }
@@ -135,104 +153,19 @@ impl<M: StateMachine> Replica<M> {
             caller.request != 0 && caller.client != 0 && command.len() <= self.ctx.config.command_bytes_max();
         let asked = if caller.request & READ == 0 { Verb::Write } else { Verb::Read };
         match self.service().machine().check(command, asked).filter(|_| is_valid) {
+            // A read would bypass the conditions, and would never admit its successor.
+            Some(Verb::Read) if conditions.is_some() => self.reject_as_bad(caller),
             Some(Verb::Read)
                 if self.is_machine_slow() && (self.reads.has(caller) || self.executor.has_read(caller)) => {}
             Some(Verb::Read) if self.reads.push(&mut self.ctx, &self.state, caller, command) => {}
             Some(Verb::Read) => self.reject_for_now(caller),
             // A write with a read's number would make its session skip the numbers in between.
-            Some(Verb::Write) if asked == Verb::Write => return self.serve_write(caller, command),
+            Some(Verb::Write) if asked == Verb::Write => {
+                return self.serve_write(caller, command, conditions);
+            }
             _ => self.reject_as_bad(caller),
         }
         false
-    }
-
-    fn serve_write(&mut self, caller: Caller, command: &[u8]) -> bool {
-        if !self.state.view_version().has_gated_writes() && self.service().machine().is_recent(command) {
-            self.upgrade_for(caller);
-            return false;
-        }
-        if !self.is_new_write(caller) {
-            return false;
-        }
-        let has_time =
-            self.time.confirm(&mut self.ctx, &self.state, &mut self.peers, self.executor.clock_ms());
-        if has_time && !self.is_within_quota(caller, command) {
-            return false;
-        }
-        if !has_time || !self.pipeline.push_write(&self.ctx, &self.state, caller, command) {
-            self.reject_for_now(caller);
-            return true;
-        }
-        self.sessions.accept(&mut self.ctx, caller);
-        false
-    }
-
-    /// A member of version 1 would apply a version-gated write as an error and diverge, so the group first moves to a view that excludes it.
-    /// At protocol version 1, every member that was ever met has to support that first.
-    fn upgrade_for(&mut self, caller: Caller) {
-        let unconfirmed = self
-            .peers
-            .matching(|peer| peer.was_met() && !peer.supports(Version::RECONFIGURATION))
-            .without(self.ctx.config.me);
-        if self.state.version() < Version::RECONFIGURATION && !unconfirmed.is_empty() {
-            unconfirmed.iter().for_each(|member| self.ctx.send_hello(member));
-            return self.reject_as_bad(caller);
-        }
-        self.start_own_transfer();
-        if !self.hold_for_successor(caller) {
-            self.reject_for_now(caller);
-        }
-    }
-
-    /// If the write is not new, its client gets a reply now or when it commits.
-    fn is_new_write(&mut self, caller: Caller) -> bool {
-        let service = self.executor.service().expect("requests wait while a job is running");
-        match self.sessions.deduplicate(&mut self.ctx, &self.state, service, caller) {
-            Novelty::New => return true,
-            Novelty::Known => {}
-            // The session's first write may be among the inherited ops.
-            Novelty::UnknownSession if self.has_unapplied_inheritance() => self.reject_for_now(caller),
-            Novelty::UnknownSession => {
-                self.ctx.counters.requests_session_unknown += 1;
-                caller.reply(&mut self.ctx, &self.state, ReplyStatus::SessionUnknown, &[]);
-            }
-        }
-        false
-    }
-
-    /// If the state has no room for a write, its client gets a reply.
-    fn is_within_quota(&mut self, caller: Caller, command: &[u8]) -> bool {
-        let (max, member) = self.peers.state_bytes_max(self.state.voters().voters());
-        let service = self.executor.service().expect("requests wait while a job is running");
-        let (machine, log) = (service.machine(), self.state.log());
-        let (state_bytes, max) = machine.stats().bytes.map_or((0, UNBOUNDED), |bytes| (bytes, max));
-        let queued = self.pipeline.queued_bytes() + self.sessions.fragment_bytes() + service.partial_bytes();
-        let needed =
-            |unapplied: usize| state_bytes.saturating_add((queued + command.len() + unapplied) as u64);
-        let fits = |unapplied| needed(unapplied) <= max && machine.has_room_for(command, queued + unapplied);
-        // The whole log is an upper bound for its unapplied part, which is worth a scan only near the limit.
-        let surely_fits = fits(log.payload_bytes());
-        let scan = || log.entries_from(self.state.applied().next()).map(|entry| entry.payload.len()).sum();
-        let unapplied = if surely_fits { 0 } else { scan() };
-        self.quota.is_reported &= needed(unapplied) > max / 8 * 7;
-        if surely_fits || fits(unapplied) || !machine.grows(command) {
-            return true;
-        }
-        // After a restart the inherited ops are the whole log, whose size says little about the state.
-        if self.reclaim_now() || self.has_unapplied_inheritance() {
-            self.reject_for_now(caller);
-            return false;
-        }
-        self.quota.refused_writes += 1;
-        if needed(unapplied) > max && !std::mem::replace(&mut self.quota.is_reported, true) {
-            self.ctx.warn(Warning::Full { state_bytes, max, member });
-        }
-        caller.reply(&mut self.ctx, &self.state, ReplyStatus::BadRequest, ClientReply::FULL);
-        false
-    }
-
-    fn has_unapplied_inheritance(&self) -> bool {
-        self.state.applied() < self.leader.view_start(&self.state).length
     }
 
     fn reject_as_non_leader(&mut self, caller: Caller) {
@@ -247,7 +180,7 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    fn reject_as_bad(&mut self, caller: Caller) {
+    pub(super) fn reject_as_bad(&mut self, caller: Caller) {
         self.ctx.counters.requests_bad += 1;
         caller.reply(&mut self.ctx, &self.state, ReplyStatus::BadRequest, &[]);
     }
