@@ -11,10 +11,12 @@
 //! | [`Client`] | send requests from outside the group |
 //! | [`WriteError`], [`Reason`] | the outcome and cause of a failed request |
 //! | [`Membership`] | membership changes and disaster recovery |
+//! | [`BackupSource`], [`Backup`], [`Builder::restore`] | take, inspect and restore backups |
 //! | [`StateMachine`], [`RawNode`], [`RawClient`] | the byte-level interface, for your own encoding |
 //! | [`testing`] | check determinism and cache invalidation |
 
 mod app;
+mod backup;
 #[doc(hidden)]
 pub mod client;
 mod config;
@@ -38,6 +40,7 @@ pub mod wire;
 
 pub use self::core::status::RoleName;
 pub use app::{App, Typed, pack, unpack};
+pub use backup::{Backup, BackupError, BackupInfo, BackupSource};
 pub use client::membership::{Change, Member, Membership, MembershipError, Recovery, RecoveryError};
 pub use client::{Call, Client, RawClient, Reason, Ticket, WriteError};
 pub use config::{Batching, ClusterConfig, ConfigError, Durability, LogLevel, Timeouts};
@@ -49,3 +52,5 @@ pub use node::driver::{DriverError, Notice, Remedy};
 pub use node::opening::OpenError;
 pub use node::{Admin, Health, NotSafe, Probes, ReloadError, TransferError};
 pub use node::{Builder, Group, Node, RawNode, Role, Status, Stopped, Watch};
+pub use storage::StorageError;
+pub use wire::log_report::{LogReport, LogState};

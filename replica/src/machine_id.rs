@@ -4,8 +4,10 @@
 pub(crate) const UNNAMED: &str = "custom";
 /// An [`App`](crate::App) that does not name itself.
 const APP: &str = "app";
-/// The upper half of a snapshot tag.
-const TAG_MAGIC: u64 = u32::from_be_bytes(*b"eApp") as u64;
+/// The upper half of an application's snapshot tag.
+const APP_MAGIC: u64 = u32::from_be_bytes(*b"eApp") as u64;
+/// The same for a raw state machine.
+const RAW_MAGIC: u64 = u32::from_be_bytes(*b"eRaw") as u64;
 
 pub(crate) fn of_app(name: &str) -> String {
     if name.is_empty() { APP.into() } else { format!("{APP}:{name}") }
@@ -20,13 +22,28 @@ pub(crate) fn may_become(recorded: &str, id: &str) -> bool {
     recorded == UNNAMED || recorded == APP && is_app(id)
 }
 
-/// What the snapshots of an application hold in place of a digest. Earlier releases ignore that field for an application.
+/// What the snapshots of a machine without a digest hold in its place. Earlier releases ignore that field for such a machine.
 pub(crate) fn snapshot_tag(id: &str) -> Option<u64> {
-    is_app(id).then(|| TAG_MAGIC << 32 | u64::from(crc32c::crc32c(id.as_bytes())))
+    let magic = if is_app(id) { APP_MAGIC } else { RAW_MAGIC };
+    (id != UNNAMED).then(|| magic << 32 | u64::from(crc32c::crc32c(id.as_bytes())))
 }
 
-pub(crate) fn is_snapshot_tag(word: u64) -> bool {
-    word >> 32 == TAG_MAGIC
+pub(crate) fn is_app_tag(word: u64) -> bool {
+    word >> 32 == APP_MAGIC
+}
+
+pub(crate) fn is_tag(word: u64) -> bool {
+    is_app_tag(word) || word >> 32 == RAW_MAGIC
+}
+
+/// Whether a machine with the tag `own` may load a backup that holds `recorded`. As with a directory, a name can only be added.
+pub(crate) fn may_succeed(recorded: u64, own: u64) -> bool {
+    !is_tag(recorded) || recorded == own || Some(recorded) == snapshot_tag(APP) && is_app_tag(own)
+}
+
+/// Whether an older and a newer backup name different machines.
+pub(crate) fn tags_conflict(old: u64, new: u64) -> bool {
+    is_tag(new) && !may_succeed(old, new)
 }
 
 /// Whether the machine `id` may restore a snapshot with this tag. Members with and without a name meet in a rolling upgrade.

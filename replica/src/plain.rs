@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use crate::backup::BackupError;
 use crate::client::{Reason, WriteError};
 use crate::node::Stopped;
 use crate::node::config::ConfigError;
@@ -18,4 +19,4 @@ macro_rules! debug_is_display {
     )*};
 }
 
-debug_is_display!(ConfigError OpenError Reason Stopped WriteError);
+debug_is_display!(BackupError ConfigError OpenError Reason Stopped WriteError);

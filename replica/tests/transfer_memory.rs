@@ -1,10 +1,10 @@
-//! The memory that a state transfer takes. This test has its own program because it counts the allocations of all threads.
+//! The memory that a state transfer, a backup, a restore and a restart take. This test has its own program because it counts the allocations of all threads.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use electrode_replica::{App, At, Durability, Group, Node};
+use electrode_replica::{App, At, BackupSource, Durability, Group, Node};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 const MIB: usize = 1 << 20;
@@ -105,8 +105,34 @@ fn bytes_to_replace_a_member(durability: Durability) -> usize {
     bytes
 }
 
+/// Returns by how much the heap grew during `step`.
+fn growth(step: impl FnOnce()) -> usize {
+    let before = LIVE.load(Relaxed);
+    PEAK.store(before, Relaxed);
+    step();
+    PEAK.load(Relaxed) - before
+}
+
+fn bytes_to_back_up_restore_and_restart() -> [usize; 3] {
+    let (mut group, dir) = (Group::loopback(1).unwrap(), tempfile::tempdir().unwrap());
+    let file = dir.path().join("backup");
+    let old = Node::<Pages>::builder(group.clone(), 0).timeout(TIMEOUT).start().unwrap();
+    old.write(SNAPSHOT_BYTES / PAGE_BYTES).wait().unwrap();
+    let backup = growth(|| {
+        assert!(BackupSource::group(&group).unwrap().save(&file).unwrap().bytes > SNAPSHOT_BYTES as u64);
+    });
+    drop(old);
+    group.durability = Durability::Disk;
+    let new = || Node::<Pages>::builder(group.clone(), 0).data_dir(dir.path().join("0")).timeout(TIMEOUT);
+    let [restore, restart] = [new().restore(&file), new()]
+        .map(|builder| growth(|| builder.start().unwrap().read(()).wait().unwrap()));
+    [backup, restore, restart]
+}
+
 #[test]
 fn neither_end_holds_the_whole_snapshot() {
+    let bytes = bytes_to_back_up_restore_and_restart();
+    assert!(bytes.iter().all(|bytes| *bytes <= TRANSFER_BYTES_MAX), "{bytes:?} bytes");
     let bytes = [Durability::Memory, Durability::Process, Durability::Disk].map(bytes_to_replace_a_member);
     assert!(bytes.iter().all(|bytes| *bytes <= TRANSFER_BYTES_MAX), "{bytes:?} bytes");
 }

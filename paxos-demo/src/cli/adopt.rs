@@ -10,12 +10,12 @@ use clap::Args;
 use electrode_replica::node::config::{ClusterConfig, ConfigError};
 
 use self::next_config::NextConfig;
-use super::backup::{BackupArgs, BackupError, backup, source};
+use super::backup::{BackupArgs, BackupError, backup};
 use super::reach::{self, ReachError};
 use super::restore::{RestoreArgs, RestoreError, load, restore};
 use crate::store::client::Client;
 use crate::store::session::Group;
-use electrode_replica::node::status_client::ANSWER_TIMEOUT;
+use electrode_replica::node::status_client::{ANSWER_TIMEOUT, backup_donor};
 
 /// Between two looks for the new group.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -112,5 +112,5 @@ pub(super) fn adopt(args: &AdoptArgs) -> Result<(), AdoptError> {
 
 fn serves(config: &ClusterConfig) -> io::Result<bool> {
     let group = Group::with_key_of(config).map_err(io::Error::other)?;
-    Ok(source(&Client::open(group)?.statuses(ANSWER_TIMEOUT)?, config.voters()).is_some())
+    Ok(backup_donor(&Client::open(group)?.statuses(ANSWER_TIMEOUT)?, config.voters()).is_some())
 }

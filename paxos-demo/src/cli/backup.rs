@@ -1,24 +1,20 @@
 //! `backup`: a running group's store in a file.
 
-use std::fs::File;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use clap::Args;
 use electrode::types::OpNumber;
-use electrode_replica::client::copy::{CopyError, Progress, copy_state};
-use electrode_replica::core::status::RoleName;
+use electrode_replica::client::copy::CopyError;
 use electrode_replica::node::config::{ClusterConfig, ConfigError};
 use electrode_replica::node::key_file::KeyFileError;
-use electrode_replica::node::process::NodeStatus;
+use electrode_replica::{Backup, BackupError as LibraryError, BackupInfo, BackupSource};
 
-use super::backup_file::{Contents, PendingBackup};
+use super::backup_file::Contents;
 use super::reach::{self, ReachError};
 use super::rescue::{RescueError, rescue};
-use crate::store::client::{Client, open_socket};
 use crate::store::session::Group;
-use electrode_replica::node::status_client::{ANSWER_TIMEOUT, leader, voters};
 
 /// Between two lines about how far it is.
 const TELL_EVERY: Duration = Duration::from_secs(2);
@@ -110,26 +106,24 @@ pub enum BackupError {
     },
 }
 
-fn io_error(what: impl Into<String>) -> impl FnOnce(io::Error) -> BackupError {
-    |source| BackupError::Io { what: what.into(), source }
-}
-
-/// Whom to ask, and the op that a backup must hold: all that was acknowledged by now. A follower, so that the leader is spared.
-pub(super) fn source(statuses: &[Option<NodeStatus>], founders: usize) -> Option<(usize, OpNumber)> {
-    let replicas = || statuses.iter().flatten().map(|status| &status.replica);
-    let leader = leader(statuses)?;
-    let same_view = || replicas().filter(|replica| replica.view == leader.view);
-    if same_view().filter(|replica| !replica.observes).count() <= voters(statuses, founders).len() / 2 {
-        return None;
+/// Translates an error into the variant whose message names this program's flags.
+pub(super) fn translate(error: LibraryError) -> BackupError {
+    match error {
+        LibraryError::NoLeader => BackupError::NoLeader,
+        LibraryError::Empty => BackupError::Empty,
+        LibraryError::Unreachable(id) => BackupError::Silent(id.into()),
+        LibraryError::NotLoaded { member, last_op } => {
+            BackupError::Uncertain { id: member.into(), last_op: OpNumber(last_op) }
+        }
+        LibraryError::Transfer(error) => BackupError::Copy(error),
+        LibraryError::Io { what, source } => BackupError::Io { what, source },
+        error => BackupError::Io { what: "take the backup".into(), source: io::Error::other(error) },
     }
-    let followers = same_view().filter(|replica| replica.role == RoleName::Follower);
-    let source = followers.max_by_key(|replica| replica.applied).unwrap_or(leader);
-    Some((source.id.index(), leader.last_op))
 }
 
 /// Copies a store into a file.
 pub fn backup(args: &BackupArgs) -> Result<(), BackupError> {
-    let config = ClusterConfig::load(&args.config)?;
+    let config = electrode_replica::Group::from(ClusterConfig::load(&args.config)?);
     let members = config.replicas.len();
     if let Some(id) = args.from.filter(|id| *id >= members) {
         return Err(BackupError::NoSuchReplica { id, config: args.config.clone(), members });
@@ -137,18 +131,30 @@ pub fn backup(args: &BackupArgs) -> Result<(), BackupError> {
     if args.file.is_dir() {
         return Err(BackupError::Directory(args.file.clone()));
     }
-    let cannot_write = || io_error(format!("write {}", args.file.display()));
-    let pending = PendingBackup::create(&args.file).map_err(cannot_write())?;
-    let (member, Progress { op, total_bytes, .. }) = match (&args.data_dir, args.from) {
-        (Some(dir), Some(id)) => (id, rescue(&config, id, dir, args.kernel_logs.as_deref(), pending.path())?),
-        _ => from_group(args, &config, pending.path())?,
+    let source = match (&args.data_dir, args.from.map(|id| id as u8)) {
+        (Some(dir), Some(id)) => rescue(&config, id, dir, args.kernel_logs.as_deref())?,
+        (_, from) => {
+            reach::enter(args.netns.as_deref(), &args.config, &config)?;
+            // An unusable key file gets its own error and hint.
+            Group::with_key_of(&config)?;
+            from.map_or_else(|| BackupSource::group(&config), |id| BackupSource::member(&config, id))
+                .map_err(translate)?
+        }
     };
-    let replaces = args.file.exists();
-    let contents = match pending.commit().map_err(cannot_write())? {
+    source.warnings().iter().for_each(|warning| eprintln!("warning: {warning}"));
+    let (member, replaces, mut contents) = (source.id(), args.file.exists(), Contents::Store);
+    let check = |new: &Backup| {
+        contents = Contents::of_replacement(new.path(), &args.file)
+            .map_err(|source| LibraryError::Io { what: format!("write {}", args.file.display()), source })?;
+        Ok(())
+    };
+    let BackupInfo { op, bytes, .. } =
+        source.progress(print_progress()).save_checked(&args.file, check).map_err(translate)?;
+    let contents = match contents {
         Contents::Store => "the store",
         Contents::Application => {
             eprintln!(
-                "warning: this group does not run the store. Only its own program can decode the backup; `restore` cannot"
+                "warning: this group does not run the store. Only its own program can restore the backup, with `Builder::restore`"
             );
             "the state of an application"
         }
@@ -156,54 +162,18 @@ pub fn backup(args: &BackupArgs) -> Result<(), BackupError> {
     println!(
         "{}: {contents} after op {op}, {} KiB, from replica {member}{}",
         args.file.display(),
-        total_bytes.div_ceil(1024),
+        bytes.div_ceil(1024),
         if replaces { ", replacing the existing file" } else { "" }
     );
     Ok(())
 }
 
-fn from_group(
-    args: &BackupArgs,
-    config: &ClusterConfig,
-    file: &Path,
-) -> Result<(usize, Progress), BackupError> {
-    reach::enter(args.netns.as_deref(), &args.config, config)?;
-    let config = &reach::as_it_is(config);
-    let group = Group::with_key_of(config)?;
-    let mut client = Client::open(group.clone()).map_err(io_error("open a socket"))?;
-    let statuses = client.statuses(ANSWER_TIMEOUT).map_err(io_error("query the replicas"))?;
-    let (member, oldest) = match args.from {
-        None => source(&statuses, config.voters()).ok_or(BackupError::NoLeader)?,
-        Some(id) => {
-            let status = statuses.get(id).and_then(Option::as_ref).ok_or(BackupError::Silent(id))?;
-            let (applied, last_op) = (status.replica.applied, status.replica.last_op);
-            if applied == OpNumber(0) && last_op > applied {
-                return Err(BackupError::Uncertain { id, last_op });
-            }
-            eprintln!(
-                "Backing up what replica {id} has applied, up to op {applied}. It holds {} later ops that are \
-                 not known to be committed, and it may have missed others.",
-                last_op.0.saturating_sub(applied.0)
-            );
-            (id, applied)
-        }
-    };
-    if oldest == OpNumber(0) {
-        return Err(BackupError::Empty);
-    }
-    Ok((member, copy(&group, member, oldest, file)?))
-}
-
-/// Copies the state of a member.
-fn copy(group: &Group, member: usize, oldest: OpNumber, file: &Path) -> Result<Progress, BackupError> {
-    let opened = File::options().read(true).write(true).create(true).truncate(true).open(file);
-    let file = opened.map_err(io_error(format!("write {}", file.display())))?;
-    let socket = open_socket(group).map_err(io_error("open a socket"))?;
+fn print_progress() -> impl FnMut(u64, u64) {
     let mut told_at = Instant::now();
-    Ok(copy_state(&socket, group, member, oldest, &file, |progress| {
+    move |bytes, total_bytes| {
         if told_at.elapsed() >= TELL_EVERY {
             told_at = Instant::now();
-            eprintln!("{} of {} MiB", progress.bytes >> 20, progress.total_bytes >> 20);
+            eprintln!("{} of {} MiB", bytes >> 20, total_bytes >> 20);
         }
-    })?)
+    }
 }

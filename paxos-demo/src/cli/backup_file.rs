@@ -1,13 +1,11 @@
-//! The file of a backup: which state machine it belongs to, and how it replaces an older one.
+//! The file of a backup: which state machine it belongs to.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, Read, Seek};
-use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use electrode_replica::StateMachine;
 use electrode_replica::core::snapshot::{Origin, Verifier};
-use rustix::fs::{FlockOperation, flock};
 
 use crate::store::KvStore;
 
@@ -31,66 +29,17 @@ impl Contents {
             Some(_) => Ok(Self::Application),
         }
     }
-}
 
-/// A backup that is being written beside its target. Dropping it removes it.
-pub(super) struct PendingBackup<'a> {
-    target: &'a Path,
-    path: PathBuf,
-    /// Locked, because a second backup would truncate the file that this one is about to rename.
-    file: File,
-}
-
-impl<'a> PendingBackup<'a> {
-    pub fn create(target: &'a Path) -> io::Result<Self> {
-        let mut path = target.to_owned();
-        path.as_mut_os_string().push(".part");
-        let file = File::options().read(true).write(true).create(true).truncate(false).open(&path)?;
-        // Other errors mean that the file system has no locks.
-        let is_locked =
-            flock(&file, FlockOperation::NonBlockingLockExclusive) == Err(rustix::io::Errno::WOULDBLOCK);
-        if is_locked || !is_named(&file, &path) {
-            return Err(io::Error::other("another backup is writing this file"));
-        }
-        Ok(Self { target, path, file })
-    }
-
-    pub fn path(&self) -> &Path {
-        &self.path
-    }
-
-    /// Replaces the target once the new file is durable and readable. The replacement is durable when this returns.
-    pub fn commit(self) -> io::Result<Contents> {
-        self.file.sync_all()?;
-        let contents = Contents::of(&self.file)?;
-        if self.target.is_file()
-            && File::open(self.target).and_then(Contents::of).is_ok_and(|old| old != contents)
-        {
+    /// Like [`Self::of`] for the file `new`. Also fails if `target` holds a backup of the other kind.
+    pub fn of_replacement(new: &Path, target: &Path) -> io::Result<Self> {
+        let contents = Self::of(File::open(new)?)?;
+        if File::open(target).and_then(Self::of).is_ok_and(|old| old != contents) {
             return Err(io::Error::other(
                 "it holds a backup of a state machine other than this group's: name another file",
             ));
         }
-        fs::rename(&self.path, self.target)?;
-        let parent = self.target.parent().filter(|parent| !parent.as_os_str().is_empty());
-        match File::open(parent.unwrap_or(Path::new("."))) {
-            Ok(directory) => directory.sync_all()?,
-            // A drop directory can be writable without being readable.
-            Err(_) => rustix::fs::syncfs(&self.file)?,
-        }
         Ok(contents)
     }
-}
-
-impl Drop for PendingBackup<'_> {
-    fn drop(&mut self) {
-        if is_named(&self.file, &self.path) {
-            let _ = fs::remove_file(&self.path);
-        }
-    }
-}
-
-fn is_named(file: &File, path: &Path) -> bool {
-    file.metadata().is_ok_and(|open| path.metadata().is_ok_and(|named| named.ino() == open.ino()))
 }
 
 #[cfg(test)]
@@ -109,22 +58,13 @@ mod tests {
     }
 
     #[test]
-    fn an_unreadable_backup_does_not_replace_a_good_one() {
+    fn an_unreadable_backup_of_the_store_is_an_error() {
         for command in
             [Command::Set { key: b"k", value: b"v" }, Command::Watch { keys: Strings::new(&[b"k"]) }]
         {
-            let dir = tempfile::tempdir().unwrap();
-            let target = dir.path().join("backup");
-            let commit = |bytes: &[u8]| {
-                let pending = PendingBackup::create(&target).unwrap();
-                fs::write(pending.path(), bytes).unwrap();
-                pending.commit()
-            };
             let good = backup_after(command);
-            assert_eq!(commit(&good).unwrap(), Contents::Store);
-            assert!(commit(&good[..80]).is_err());
-            assert_eq!(fs::read(&target).unwrap(), good);
-            assert_eq!(fs::read_dir(&dir).unwrap().count(), 1);
+            assert_eq!(Contents::of(io::Cursor::new(&good)).unwrap(), Contents::Store);
+            assert!(Contents::of(io::Cursor::new(&good[..80])).is_err());
         }
     }
 

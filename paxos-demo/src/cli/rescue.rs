@@ -1,19 +1,13 @@
 //! `backup --from N --data-dir DIR`: what a replica that does not run has on its disk.
 
-use std::io::Cursor;
 use std::path::{Path, PathBuf};
 
-use electrode::types::{OpNumber, ReplicaId};
-use electrode_replica::StateMachine;
-use electrode_replica::client::copy::Progress;
-use electrode_replica::core::CLIENT_SESSIONS_MAX;
-use electrode_replica::core::service::Service;
+use electrode::types::OpNumber;
 use electrode_replica::core::snapshot::SnapshotError;
-use electrode_replica::node::config::{ClusterConfig, Durability};
-use electrode_replica::storage::{self, STATE_FILE, StorageError};
-use electrode_replica::wire::batch;
+use electrode_replica::storage::STATE_FILE;
+use electrode_replica::{BackupError as LibraryError, BackupSource, Group, StorageError};
 
-use super::backup_file::Contents;
+use super::backup::{BackupError, translate};
 use crate::store::KvStore;
 
 /// Why nothing could be rescued.
@@ -26,7 +20,9 @@ pub enum RescueError {
     #[error("{0}{hint}", hint = super::hints::storage(.0))]
     Storage(#[from] StorageError),
     /// Its snapshot.
-    #[error("the snapshot in the data directory cannot be used: {0}")]
+    #[error(
+        "the snapshot in the data directory cannot be used, and may belong to a state machine other than the store: {0}"
+    )]
     Snapshot(#[from] SnapshotError),
     /// A batch that no replica would have logged.
     #[error("op {0} of the log cannot be read")]
@@ -39,52 +35,21 @@ pub enum RescueError {
     Write(#[from] std::io::Error),
 }
 
-/// Writes the store as it is once all is applied that the replica ever acknowledged. Whether the last ops count nobody knows any more:
-/// a majority that could say so is gone.
+/// Replays everything that the replica ever acknowledged.
 pub(super) fn rescue(
-    config: &ClusterConfig,
-    id: usize,
+    config: &Group,
+    id: u8,
     data_dir: &Path,
     kernel_logs: Option<&Path>,
-    file: &Path,
-) -> Result<Progress, RescueError> {
+) -> Result<BackupSource, BackupError> {
     if !data_dir.join(STATE_FILE).exists() {
-        return Err(RescueError::NoDirectory(data_dir.to_owned()));
+        return Err(RescueError::NoDirectory(data_dir.to_owned()).into());
     }
-    let id = ReplicaId(u8::try_from(id).unwrap_or(u8::MAX));
-    // One without a log is refused by its mode.
-    let durability =
-        if config.durability == Durability::Memory { Durability::Disk } else { config.durability };
-    let storage::Contents { snapshot, log, warnings, .. } =
-        storage::read(data_dir, kernel_logs, durability, id, config.config_hash())?;
-    warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
-    let store = KvStore::default();
-    storage::check_machine(data_dir, &store, &log)?;
-    if let Some((_, bytes)) = &snapshot
-        && matches!(Contents::of(Cursor::new(bytes)), Ok(Contents::Application))
+    BackupSource::data_dir(config, id, data_dir, kernel_logs, KvStore::default()).map_err(|error| match error
     {
-        let (path, evidence) = (data_dir.to_owned(), "its snapshot has an unsupported format".into());
-        return Err(StorageError::WrongMachine { path, expected: store.machine_id(), evidence }.into());
-    }
-    let (mut service, mut op) = match &snapshot {
-        Some((_, bytes)) => Service::<KvStore>::restore(bytes, CLIENT_SESSIONS_MAX)?,
-        None => (Service::new(CLIENT_SESSIONS_MAX), OpNumber(0)),
-    };
-    for logged in &log {
-        let (time_ms, entries) =
-            batch::open(&logged.payload).map_err(|_| RescueError::Batch(logged.first))?;
-        for (number, entry) in (logged.first.0..).map(OpNumber).zip(entries) {
-            let entry = entry.map_err(|_| RescueError::Batch(number))?;
-            if number > op {
-                service.apply(number, time_ms, entry);
-                op = number;
-            }
-        }
-    }
-    if op == OpNumber(0) {
-        return Err(RescueError::Empty);
-    }
-    let bytes = service.snapshot(op).encode();
-    std::fs::write(file, &bytes)?;
-    Ok(Progress { op, bytes: bytes.len() as u64, total_bytes: bytes.len() as u64 })
+        LibraryError::Storage(error) => RescueError::Storage(error).into(),
+        LibraryError::Undecodable(error) => RescueError::Snapshot(error).into(),
+        LibraryError::Empty => RescueError::Empty.into(),
+        error => translate(error),
+    })
 }

@@ -121,8 +121,7 @@ pub(super) fn load(file: &Path) -> Result<Service<KvStore>, RestoreError> {
     if is_intact && matches!(Contents::of(io::Cursor::new(&bytes)), Ok(Contents::Application)) {
         return Err(refusal(
             &format!("restore {}", file.display()),
-            "it belongs to a state machine other than the store of this release. Keep the group's data directories: with durability \
-             `process` or `disk`, `paxos-demo recover` restarts it in place",
+            "it belongs to a state machine other than the store of this release. Restore it with the program that wrote it (`Builder::restore`)",
         ));
     }
     let (service, _) =

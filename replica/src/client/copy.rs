@@ -1,10 +1,10 @@
 //! A copy of the whole state, from any one member: consistent, since it is the state after one op. The member writes it down beside its
 //! work and gives it in portions, as fast as they are asked for.
 
+use std::collections::BTreeMap;
 use std::fs::File;
-use std::io;
+use std::io::{self, Seek, Write};
 use std::net::UdpSocket;
-use std::os::unix::fs::FileExt;
 use std::time::{Duration, Instant};
 
 use electrode::flow::{Limits, Requester};
@@ -12,7 +12,8 @@ use electrode::types::OpNumber;
 
 use super::session::{Group, random_id};
 use super::socket::{ignore_transient, receive};
-use crate::core::snapshot::{self, RETAINED_BYTES, SnapshotError};
+use crate::core::snapshot::encoded::{Checker, Summary};
+use crate::core::snapshot::{PART_BYTES, RETAINED_BYTES, SnapshotError};
 use crate::wire::message::{CopyPart, GetCopy, Packet};
 
 /// The smallest window. Its responses fit the default receive buffer of a socket.
@@ -61,9 +62,31 @@ pub fn copy_state(
     group: &Group,
     member: usize,
     oldest: OpNumber,
-    file: &File,
+    mut file: &File,
     mut tell: impl FnMut(Progress),
 ) -> Result<Progress, CopyError> {
+    loop {
+        file.set_len(0)?;
+        file.rewind()?;
+        if let Some(Summary { op, total_bytes, .. }) =
+            stream_state(socket, group, member, oldest, &mut file, &mut tell)?
+        {
+            file.sync_all()?;
+            return Ok(Progress { op: OpNumber(op), bytes: total_bytes, total_bytes });
+        }
+    }
+}
+
+/// Writes the state to `out` in order, and verifies its checksum. Returns `None` if the member has moved on to a later snapshot, which
+/// another call with the same socket gets.
+pub(crate) fn stream_state(
+    socket: &UdpSocket,
+    group: &Group,
+    member: usize,
+    oldest: OpNumber,
+    out: &mut dyn Write,
+    mut tell: impl FnMut(Progress),
+) -> Result<Option<Summary>, CopyError> {
     let mut copy = Transfer::new(socket, group, member, oldest);
     let (mut buffer, mut heard_at, mut news_at) = ([0; 2048], Instant::now(), Instant::now());
     while !copy.is_done() {
@@ -78,16 +101,18 @@ pub fn copy_state(
         if let Some(Packet::Copy(part)) = group.parse(&buffer[..length])
             && part.nonce == copy.nonce
         {
-            heard_at = Instant::now();
-            if copy.take(&part, file)? {
-                news_at = heard_at;
-                tell(copy.progress);
+            if copy.is_superseded_by(&part) {
+                return Ok(None);
             }
+            if copy.take(&part) {
+                copy.deliver(out)?;
+                tell(copy.progress);
+                news_at = Instant::now();
+            }
+            heard_at = Instant::now();
         }
     }
-    file.sync_all()?;
-    snapshot::verify(file, copy.progress.total_bytes)??;
-    Ok(copy.progress)
+    Ok(Some(copy.checker.finish()?))
 }
 
 /// One that is under way.
@@ -104,6 +129,11 @@ struct Transfer<'a> {
     started: Instant,
     requester: Requester,
     packet: Vec<u8>,
+    /// Chunks behind a gap, by offset. The request window bounds them.
+    early: BTreeMap<u64, Vec<u8>>,
+    /// Contiguous bytes that do not fill a part yet.
+    unwritten: Vec<u8>,
+    checker: Checker,
 }
 
 impl<'a> Transfer<'a> {
@@ -119,6 +149,9 @@ impl<'a> Transfer<'a> {
             started: Instant::now(),
             requester: Self::requester(group, 0),
             packet: Vec::new(),
+            early: BTreeMap::new(),
+            unwritten: Vec::new(),
+            checker: Checker::new(0),
         }
     }
 
@@ -158,28 +191,49 @@ impl<'a> Transfer<'a> {
         Ok(())
     }
 
-    /// Whether it is news.
-    fn take(&mut self, part: &CopyPart<'_>, file: &File) -> io::Result<bool> {
+    fn is_superseded_by(&self, part: &CopyPart<'_>) -> bool {
+        let Progress { op, total_bytes, .. } = self.progress;
+        let is_other = part.op >= op && (part.op, part.total_bytes) != (op, total_bytes);
+        total_bytes > 0 && !part.bytes.is_empty() && part.offset == 0 && is_other
+    }
+
+    /// Returns whether the chunk is new.
+    fn take(&mut self, part: &CopyPart<'_>) -> bool {
         let CopyPart { op, total_bytes, offset, bytes, .. } = *part;
+        let end = offset.saturating_add(bytes.len() as u64);
         if bytes.is_empty() {
-            // It is being written down.
+            // The member is still encoding.
             self.requester.on_keepalive(self.now());
-            return Ok(false);
-        }
-        if (op, total_bytes) != (self.progress.op, self.progress.total_bytes) {
-            if offset != 0 || op < self.progress.op {
-                return Ok(false);
-            }
-            // The first portion, maybe of a later state than the one that was begun: the member has given that up.
-            file.set_len(0)?;
+            return false;
+        } else if end > total_bytes.min(self.progress.bytes + RETAINED_BYTES) {
+            return false;
+        } else if self.progress.total_bytes == 0 && offset == 0 {
             self.progress = Progress { op, bytes: 0, total_bytes };
-            self.portion = bytes.len() as u64;
+            self.portion = end;
             self.requester = Self::requester(self.group, self.portion);
-        } else if !self.requester.on_received(self.now(), offset..offset.saturating_add(bytes.len() as u64)) {
-            return Ok(false);
+            self.checker = Checker::new(total_bytes);
+        } else if (op, total_bytes) != (self.progress.op, self.progress.total_bytes)
+            || !self.requester.on_received(self.now(), offset..end)
+        {
+            return false;
         }
-        file.write_all_at(bytes, offset)?;
-        self.progress.bytes = self.requester.received().min(total_bytes);
-        Ok(true)
+        self.early.insert(offset, bytes.to_vec());
+        true
+    }
+
+    /// Writes the parts that are complete.
+    fn deliver(&mut self, out: &mut dyn Write) -> io::Result<()> {
+        while let Some(chunk) = self.early.first_entry().filter(|chunk| *chunk.key() <= self.progress.bytes) {
+            let (offset, chunk) = chunk.remove_entry();
+            let new = chunk.get((self.progress.bytes - offset) as usize..).unwrap_or_default();
+            self.unwritten.extend_from_slice(new);
+            self.progress.bytes += new.len() as u64;
+            while self.unwritten.len() >= PART_BYTES || self.is_done() && !self.unwritten.is_empty() {
+                let part = self.unwritten.drain(..PART_BYTES.min(self.unwritten.len()));
+                self.checker.add(part.as_slice());
+                out.write_all(part.as_slice())?;
+            }
+        }
+        Ok(())
     }
 }

@@ -198,7 +198,8 @@ pub enum Warning {
     /// The group was founded more than once, and a directory of another founding is in use.
     #[error(
         "replica {member} has a different cluster ID from this replica, so they ignore each other. \
-         Bootstrap the one whose data directory is obsolete with an empty directory"
+         Bootstrap the one whose data directory is obsolete with an empty directory. In a restored group, all must start \
+         from the same backup"
     )]
     OtherFounding {
         /// The member.
@@ -334,7 +335,7 @@ pub enum Fatal {
     #[error(
         "the data directory has a different cluster ID from replicas {members:?}, and was left unchanged. \
          To join them, bootstrap with an empty directory (or start as a replacement, if this replica ID has \
-         already run in their group)"
+         already run in their group). In a restored group, all must start from the same backup"
     )]
     OtherFounding {
         /// Who is of another one.

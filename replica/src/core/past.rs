@@ -45,6 +45,9 @@ pub struct Past {
     /// The group's protocol version, from 3 on (M8). Release 0.1.1 refuses a directory that has it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) protocol_version: Option<Version>,
+    /// This member started from a backup, which determines the cluster ID (D14).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    restored: bool,
 }
 
 impl Past {
@@ -92,6 +95,19 @@ impl Past {
     /// It is of this founding.
     pub fn be_of(&mut self, founding: u64) {
         self.founding = founding;
+    }
+
+    /// A restored group excludes older releases, which may skip the query for the cluster ID.
+    pub(crate) fn mark_restored(&mut self) {
+        (self.restored, self.protocol_version) = (true, Some(Version::LATEST));
+    }
+
+    pub(crate) fn is_restored(&self) -> bool {
+        self.restored
+    }
+
+    pub(crate) fn has_met_peers(&self) -> bool {
+        self.met.iter().any(|incarnation| *incarnation != 0)
     }
 
     /// Part of its log is lost, or all that it had, and may have been acknowledged.

@@ -92,12 +92,16 @@ plants! {
     T1, "L15", "a new leader stamps writes with the time of the last batch, however old";
     T2, "L17", "only client traffic reclaims expired keys";
     V3, "M9", "in a story only: a voter is removed for good without being demoted first";
+    R1, "D14", "unit test only: a restored member admits an initial voter that lacks the backup";
 }
 
 impl Plant {
     /// Whether it takes faults that last longer than those of a seed, or that no seed draws.
     pub fn needs_story(self) -> bool {
-        matches!(self, Self::S1 | Self::S2 | Self::S3 | Self::S4 | Self::S5 | Self::V1 | Self::V2 | Self::V3)
+        matches!(
+            self,
+            Self::S1 | Self::S2 | Self::S3 | Self::S4 | Self::S5 | Self::V1 | Self::V2 | Self::V3 | Self::R1
+        )
     }
 
     /// Whether it is in the model of the kernel's side or in how that outlives its process, and not in what ships:
@@ -168,7 +172,7 @@ mod tests {
             let one = Plants::from(*plant);
             assert_eq!(Plant::ALL.iter().filter(|p| one.has(**p)).collect::<Vec<_>>(), [plant]);
         }
-        assert_eq!(Plant::ALL.len(), 55);
+        assert_eq!(Plant::ALL.len(), 56);
         assert!("A10".parse::<Plant>().is_err());
     }
 }

@@ -243,7 +243,7 @@ impl<M: StateMachine> Replica<M> {
         Ok(())
     }
 
-    fn replace_service(&mut self, op: OpNumber, service: Service<M>) {
+    pub(super) fn replace_service(&mut self, op: OpNumber, service: Service<M>) {
         (self.service, self.diverged, self.bad_snapshots) = (service, None, 0);
         self.state.restore(op);
         self.adopt_applied_membership();

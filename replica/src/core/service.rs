@@ -182,6 +182,15 @@ impl<M: StateMachine> Service<M> {
         self.voters
     }
 
+    /// Removes the voters and member addresses, which do not apply to a group that is restored from a backup.
+    pub(crate) fn take_membership(&mut self) -> (Option<Electorate>, Places) {
+        (self.voters.take(), std::mem::take(&mut self.places))
+    }
+
+    pub(crate) fn into_machine(self) -> M {
+        self.machine
+    }
+
     /// Where applied ops have put members.
     pub fn places(&self) -> &Places {
         &self.places

@@ -16,12 +16,13 @@
 //! Format 2 is that of the key-value store of `paxos-demo`: the version is 0, and the number of its pairs stands in place
 //! of the image's length ([`Image::counted`]).
 //!
-//! An [`App`](crate::App) has no digest. Its `contents` identify the application instead.
+//! The `contents` of an [`App`](crate::App), or of a named machine without a digest, identify the machine instead.
 //!
 //! The bytes come from a disk or from another replica, so reading is strict: what was not written by
 //! [`Snapshot::encode`] is refused, and memory is taken only for what is there.
 
 mod decode;
+pub(crate) mod encoded;
 mod measure;
 mod origin;
 mod restore;
@@ -49,7 +50,6 @@ use electrode::types::OpNumber;
 use std::fmt;
 use std::fs::File;
 use std::io::{self, Write};
-use std::os::unix::fs::FileExt;
 use thiserror::Error;
 use zerocopy::byteorder::little_endian::{U16, U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
@@ -275,10 +275,17 @@ impl Snapshot {
             op: self.op.0.into(),
             clock_ms: self.clock_ms.into(),
             history: self.history.seed().into(),
-            contents: self.machine_tag.filter(|_| self.contents == 0).unwrap_or(self.contents).into(),
+            contents: self.tag().unwrap_or(self.contents).into(),
             image: self.image.counted.unwrap_or(image_bytes).into(),
             sessions: (self.sessions.len() as u64).into(),
         }
+    }
+
+    /// What stands in for a missing digest. The store, the only raw machine with immutable images, has a digest even when that is 0.
+    fn tag(&self) -> Option<u64> {
+        let is_store = self.image.is_immutable || self.image.counted.is_some();
+        self.machine_tag
+            .filter(|tag| self.contents == 0 && (crate::machine_id::is_app_tag(*tag) || !is_store))
     }
 
     fn tail_bytes(&self) -> usize {
@@ -354,24 +361,7 @@ fn checksum(bytes: &[u8]) -> u64 {
 
 /// Whether a file of this length holds what [`Snapshot::encode`] wrote, by its checksum. Takes little memory.
 pub fn verify(file: &File, total_bytes: u64) -> io::Result<Result<(), SnapshotError>> {
-    let mut front = [0; CHECKED_FROM];
-    if total_bytes < size_of::<Header>() as u64 {
-        return Ok(Err(SnapshotError::Truncated("header")));
-    }
-    file.read_exact_at(&mut front, 0)?;
-    if !front.starts_with(&MAGIC) {
-        return Ok(Err(SnapshotError::Magic));
-    }
-    let expected = u64::from_le_bytes(*front.last_chunk().expect("it ends the front"));
-    let mut checksum = Checksum::of_length(total_bytes - CHECKED_FROM as u64);
-    let (mut buffer, mut at) = (vec![0; 1 << 20], CHECKED_FROM as u64);
-    while at < total_bytes {
-        let piece = &mut buffer[..(1 << 20).min(total_bytes - at) as usize];
-        file.read_exact_at(piece, at)?;
-        checksum.add(piece);
-        at += piece.len() as u64;
-    }
-    Ok(if checksum.value() == Some(expected) { Ok(()) } else { Err(SnapshotError::Checksum) })
+    Ok(encoded::check(file, total_bytes)?.map(drop))
 }
 
 fn length_u32(bytes: &[u8]) -> U32 {

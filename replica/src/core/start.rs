@@ -97,6 +97,18 @@ impl<M: StateMachine> Replica<M> {
         memory: Memory,
         machines: Maker<M>,
     ) -> Result<Self, StartError> {
+        Self::start_loaded(now, config, memory, machines, None)
+    }
+
+    /// Like [`Self::start_with`]. `loaded` is a state that the caller has decoded, and its last op: the stored snapshot or, with
+    /// [`Memory::Nothing`], the backup from which a new group starts (D14).
+    pub(crate) fn start_loaded(
+        now: u64,
+        config: ReplicaConfig,
+        memory: Memory,
+        machines: Maker<M>,
+        loaded: Option<(Service<M>, OpNumber)>,
+    ) -> Result<Self, StartError> {
         config.validate()?;
         let memory = if config.plants.has(Plant::A17) { Memory::Nothing } else { memory };
         let views = match memory {
@@ -145,6 +157,10 @@ impl<M: StateMachine> Replica<M> {
         replica.pre_vote.restart(now, replica.ctx.config.formation_timeout_ns);
         if !replica.places().is_empty() && !replica.ctx.planted(Plant::P24) {
             replica.ctx.push(Action::FollowPlaces);
+        }
+        if let Some((service, op)) = loaded {
+            replica.replace_service(op, service);
+            replica.on_log_stored();
         }
         if views.is_some() {
             replica.restart(memory)?;
@@ -202,6 +218,10 @@ impl<M: StateMachine> Replica<M> {
         let has_leader = !state.is_own_view() && admitted.contains(state.leader());
         if has_leader || admitted.len() == ctx.config.members || ctx.now >= self.formation.deadline() {
             self.open_gate();
+            if self.state.is_leader() && self.state.last_op() > OpNumber(0) {
+                // As after an election, the acks for a barrier show what each follower holds.
+                self.pipeline.push_barrier(&mut self.ctx);
+            }
         }
     }
 

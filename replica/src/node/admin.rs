@@ -12,6 +12,7 @@ use super::process::Leaving;
 use super::safe_to_stop::{NotSafe, StopCheck};
 use super::settings::ReloadError;
 use super::thread::Command;
+use crate::backup::{BackupError, BackupSource};
 use crate::client::Call;
 use crate::client::queue::{Queue, lock};
 
@@ -80,6 +81,14 @@ impl Admin {
             }
             std::thread::sleep(CHECK_INTERVAL);
         }
+    }
+
+    /// Prepares a backup of this node's group, as in `node.admin().backup()?.save(path)`. Blocks while it selects a member.
+    ///
+    /// # Errors
+    /// As for [`BackupSource::group`].
+    pub fn backup(&self) -> Result<BackupSource, BackupError> {
+        BackupSource::of_group(self.probes.client.group.clone())
     }
 
     /// Starts a [graceful stop](crate::RawNode::stop) without waiting for it.

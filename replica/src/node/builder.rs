@@ -51,6 +51,7 @@ pub struct Builder<N> {
     pub(super) data_dir: Option<PathBuf>,
     pub(super) kernel_logs: PathBuf,
     pub(super) empty: Empty,
+    pub(super) backup: Option<PathBuf>,
     pub(super) begins_with_all: bool,
     pub(super) state_bytes_max: Option<u64>,
     pub(super) loss_window: Option<Duration>,
@@ -71,6 +72,7 @@ impl<N> Builder<N> {
             data_dir: None,
             kernel_logs: electrode::kept::DIR.into(),
             empty: Empty::Wrong,
+            backup: None,
             begins_with_all: true,
             state_bytes_max: None,
             loss_window: None,
@@ -104,6 +106,31 @@ impl<N> Builder<N> {
     #[must_use]
     pub fn replaces_lost(self, is_lost: bool) -> Self {
         Self { empty: if is_lost { Empty::Lost } else { self.empty }, ..self }
+    }
+
+    /// Bootstraps this member of a new group from a [backup](crate::BackupSource). Give every initial voter a copy of the same file,
+    /// and omit this call at later starts. Learners and replacements fetch the state from the group.
+    ///
+    /// The group may differ from the old one in its size, addresses and durability. Give it a new group number, so that it ignores
+    /// the old group's members and clients. Op numbers, cluster time and client sessions continue from the backup.
+    ///
+    /// # Errors
+    ///
+    /// [`Self::start`] returns [`OpenError::Restore`] if the backup is unusable or the data directory holds a member's data. The
+    /// other voters reject one that has a different backup or none, and wait until it is corrected.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use electrode_replica::{App, Group, Node, OpenError};
+    ///
+    /// fn first_start<A: App>(group: Group, id: u8) -> Result<Node<A>, OpenError> {
+    ///     Node::builder(group, id).data_dir("/var/lib/orders").restore("orders.backup").start()
+    /// }
+    /// ```
+    #[must_use]
+    pub fn restore(self, backup: impl Into<PathBuf>) -> Self {
+        Self { backup: Some(backup.into()), ..self }
     }
 
     /// Lets a new group start without waiting for all its members. Use this only if the missing members never
@@ -216,7 +243,7 @@ impl<N: From<RawNode>> Builder<N> {
     /// # Errors
     ///
     /// Returns an [`OpenError`] if the ID or configuration is invalid, or if the key file, data directory or
-    /// address is unusable. An empty directory requires [`Self::bootstrap`] or [`Self::replaces_lost`].
+    /// address is unusable. An empty directory requires [`Self::bootstrap`], [`Self::restore`] or [`Self::replaces_lost`].
     pub fn start(mut self) -> Result<N, OpenError> {
         let launch = self.launcher.take().expect("only an `Opening` has none");
         let (options, id) = (std::mem::take(&mut self.node), usize::from(self.id));

@@ -6,19 +6,22 @@ use std::time::Duration;
 
 use electrode::auth::Keys;
 use electrode::config::{Acks, EndpointConfig};
-use electrode::types::ReplicaId;
+use electrode::types::{OpNumber, ReplicaId};
 use electrode::{Choice, Endpoint};
 
 use super::builder::Builder;
 use super::driver::{Driver, DriverError};
 use super::key_source::KeySource;
 use super::memory;
+use crate::backup::{BackupError, Restore};
 use crate::config::group::Group;
 use crate::config::key_file::KeyFileError;
 use crate::config::{ClusterConfig, Durability};
-use crate::core::{Memory, ReplicaConfig, StartError};
+use crate::core::service::Service;
+use crate::core::snapshot::encoded::ReadParts;
+use crate::core::{CLIENT_SESSIONS_MAX, Memory, ReplicaConfig, StartError};
 use crate::machine::{Maker, StateMachine};
-use crate::storage::{self, MemoryStorage, StorageError};
+use crate::storage::{self, Empty, MemoryStorage, StorageError};
 
 /// Why a member cannot start.
 #[derive(thiserror::Error)]
@@ -53,6 +56,9 @@ pub enum OpenError {
     /// The replica's thread or its wake-up descriptor could not be created.
     #[error("cannot start the replica's thread: {0}")]
     Thread(std::io::Error),
+    /// The member cannot be [restored](Builder::restore) from a backup.
+    #[error(transparent)]
+    Restore(#[from] BackupError),
 }
 
 /// Answers that a leader's kernel can give by itself.
@@ -85,26 +91,39 @@ impl<N> Builder<N> {
             return Err(OpenError::NoSuchMember { id: self.id, members });
         }
         let key_file = self.keys.as_mut().map(KeySource::read).transpose()?;
+        let restore = match &self.backup {
+            Some(_) if self.empty == Empty::Lost => return Err(BackupError::Replacement.into()),
+            Some(file) => {
+                self.empty = Empty::New;
+                Some(Restore::prepare(file, self.data_dir.as_deref())?)
+            }
+            None => None,
+        };
         // D4: whatever an earlier process of this replica attached is gone with it; the directory's lock says that
         // no other process is left.
         let (durability, config_hash) = (self.group.durability, self.group.config_hash());
         let mut stored = match &self.data_dir {
-            Some(dir) if durability == Durability::Process => {
+            Some(dir) => {
                 let window =
                     self.loss_window.or(self.group.loss_window).unwrap_or(storage::LOSS_WINDOW_DEFAULT);
-                storage::process::open_with_window(
+                storage::open_streaming(
                     dir,
                     &self.kernel_logs,
+                    durability,
                     id,
                     config_hash,
                     self.empty,
                     window,
                 )?
             }
-            Some(dir) => storage::open(dir, durability, id, config_hash, self.empty)?,
             None if durability == Durability::Memory => MemoryStorage::without_directory(id, config_hash),
             None => return Err(OpenError::NoDirectory(durability)),
         };
+        if let Some(restore) = &restore {
+            restore.claim(&mut stored)?;
+        } else if stored.first_life && stored.past.is_restored() {
+            return Err(BackupError::Unfinished(self.data_dir.unwrap_or_default()).into());
+        }
         let mut config = endpoint_config(&self.group, id, stored.persisted.incarnation);
         if self.answers_again && self.group.read_leases && self.group.kernel_reads {
             config.answers = ANSWERS;
@@ -138,6 +157,7 @@ impl<N> Builder<N> {
             keys: self.keys,
             data_dir: self.data_dir,
             stored,
+            restore,
             endpoint,
         })
     }
@@ -152,6 +172,7 @@ pub struct Opened {
     keys: Option<KeySource>,
     pub(super) data_dir: Option<PathBuf>,
     stored: storage::Opened,
+    restore: Option<Restore>,
     endpoint: Endpoint,
 }
 
@@ -178,12 +199,27 @@ impl Opened {
 
     /// The member itself, with what it remembers.
     pub fn into_driver<M: StateMachine>(self, machines: Maker<M>) -> Result<Driver<M>, OpenError> {
-        let Self { group, begins_with_all, state_bytes_max, id, keys, data_dir, stored, mut endpoint } = self;
-        let storage::Opened { storage, first_life, persisted, past, log, snapshot, kernel_log, .. } = stored;
+        let Self {
+            group,
+            begins_with_all,
+            state_bytes_max,
+            id,
+            keys,
+            data_dir,
+            mut stored,
+            restore,
+            mut endpoint,
+        } = self;
         let machine = machines.make();
-        if let Some(dir) = data_dir.as_ref().filter(|_| !first_life) {
-            storage::check_machine(dir, &machine, &log)?;
+        if let Some(dir) = data_dir.as_ref().filter(|_| !stored.first_life) {
+            storage::check_machine(dir, &machine, &stored.log)?;
         }
+        let durable = group.durability != Durability::Memory;
+        let loaded = match restore {
+            Some(restore) => Some(restore.install(machines.make(), &mut stored, durable)?),
+            None => load_snapshot(&mut stored, &machines, data_dir.clone().unwrap_or_default())?,
+        };
+        let storage::Opened { storage, first_life, persisted, past, log, kernel_log, .. } = stored;
         let machine_id = machine.machine_id();
         let machines = machines.starting_with(machine);
         let mut config = replica_config(&group, id, persisted.incarnation);
@@ -200,10 +236,13 @@ impl Opened {
         let (view, last_normal_view) = (persisted.view, persisted.last_normal_view);
         let memory = match group.durability {
             _ if first_life => Memory::Nothing,
-            Durability::Disk | Durability::Process => Memory::Log { view, last_normal_view, snapshot, log },
+            Durability::Disk | Durability::Process => {
+                Memory::Log { view, last_normal_view, snapshot: None, log }
+            }
             Durability::Memory => Memory::View { view, last_normal_view },
         };
-        let mut replica = crate::core::Replica::start_with(endpoint.now_ns(), config, memory, machines)?;
+        let mut replica =
+            crate::core::Replica::start_loaded(endpoint.now_ns(), config, memory, machines, loaded)?;
         if group.durability == Durability::Process {
             replica.require_version(crate::wire::info::Version::RECONFIGURATION);
         }
@@ -226,6 +265,22 @@ impl fmt::Debug for Opened {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Opened").field("id", &self.id).field("choice", self.choice()).finish_non_exhaustive()
     }
+}
+
+/// Streams the stored snapshot, if there is one, into a new machine.
+fn load_snapshot<M: StateMachine>(
+    stored: &mut storage::Opened,
+    machines: &Maker<M>,
+    dir: PathBuf,
+) -> Result<Option<(Service<M>, OpNumber)>, OpenError> {
+    let Some((expected, _)) = stored.snapshot.take() else { return Ok(None) };
+    let reader = stored.storage.open_snapshot()?.expect("the storage was opened with a snapshot");
+    let total_bytes = reader.limit();
+    let mut parts = ReadParts::new(reader, total_bytes);
+    let restored = Service::restore_parts(machines.make(), &mut parts, total_bytes, CLIENT_SESSIONS_MAX);
+    parts.finish().map_err(StorageError::io("reading the snapshot in", dir))?;
+    let (service, op) = restored.map_err(StartError::from)?;
+    if op == expected { Ok(Some((service, op))) } else { Err(StartError::Misnamed(op).into()) }
 }
 
 fn endpoint_config(group: &ClusterConfig, id: ReplicaId, incarnation: u32) -> EndpointConfig {

@@ -5,7 +5,7 @@ use std::net::UdpSocket;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-use electrode::types::{ReplicaId, ReplicaSet};
+use electrode::types::{OpNumber, ReplicaId, ReplicaSet};
 
 use super::process::NodeStatus;
 use crate::client::queue::lock;
@@ -127,4 +127,18 @@ pub fn voters(statuses: &[Option<NodeStatus>], founders: usize) -> Vec<usize> {
     let latest = answers.max_by_key(|replica| (replica.role == RoleName::Leader, replica.view));
     let voters = latest.and_then(|replica| replica.voters.as_ref());
     voters.map_or((0..founders).collect(), |voters| voters.iter().map(|id| id.index()).collect())
+}
+
+/// The member to take a backup from, preferably a follower, and an op that covers all acknowledged writes. `None` unless a leader has
+/// a quorum.
+pub fn backup_donor(statuses: &[Option<NodeStatus>], founders: usize) -> Option<(ReplicaId, OpNumber)> {
+    let replicas = || statuses.iter().flatten().map(|status| &status.replica);
+    let leader = leader(statuses)?;
+    let same_view = || replicas().filter(|replica| replica.view == leader.view);
+    if same_view().filter(|replica| !replica.observes).count() <= voters(statuses, founders).len() / 2 {
+        return None;
+    }
+    let followers = same_view().filter(|replica| replica.role == RoleName::Follower);
+    let source = followers.max_by_key(|replica| replica.applied).unwrap_or(leader);
+    Some((source.id, leader.last_op))
 }

@@ -20,11 +20,12 @@ pub mod files;
 pub(crate) mod machine_file;
 mod memory;
 mod past_file;
-pub(crate) mod process;
+mod process;
 mod reader;
 mod spare;
 mod state_file;
 
+use std::io::{Read, Take};
 use std::os::fd::BorrowedFd;
 use std::path::Path;
 use std::sync::Arc;
@@ -39,6 +40,7 @@ pub use error::StorageError;
 pub use machine_file::check_machine;
 pub use memory::MemoryStorage;
 pub use process::{KernelLog, open as open_beside};
+pub(crate) use reader::read_history;
 pub use reader::{Contents, read};
 pub use state_file::FILE as STATE_FILE;
 
@@ -108,6 +110,11 @@ pub trait Storage: Send {
         snapshot: Option<(OpNumber, Bytes)>,
         entries: &[LogEntry],
     ) -> Result<(), StorageError>;
+
+    /// Returns a reader of the snapshot with which the storage was opened, limited to its length. Call it once, before any write.
+    fn open_snapshot(&mut self) -> Result<Option<Take<Box<dyn Read>>>, StorageError> {
+        Ok(None)
+    }
 
     /// Takes the bytes of incoming snapshots as they arrive. By default they are collected in memory for [`Storage::install`].
     fn snapshot_staging(&self) -> Staging {
@@ -212,14 +219,37 @@ pub fn open(
     open_files(Arc::new(RealFiles::open(dir)?), mode, id, config_hash, empty)
 }
 
+/// Like [`open`], but only verifies the snapshot. Its bytes come from [`Storage::open_snapshot`], not from [`Opened::snapshot`].
+pub(crate) fn open_streaming(
+    dir: &Path,
+    kernel_logs: &Path,
+    mode: Durability,
+    id: ReplicaId,
+    config_hash: u64,
+    empty: Empty,
+    loss_window: Duration,
+) -> Result<Opened, StorageError> {
+    let (files, owner) = (Arc::new(RealFiles::open(dir)?), Owner { id, config_hash });
+    let options = Options { streams_snapshot: true, ..Options::new(mode) };
+    match mode {
+        Durability::Memory => MemoryStorage::open(files, id, config_hash, empty),
+        Durability::Disk => Ok(disk::open(files, owner, empty, options)?.0),
+        Durability::Process => {
+            let options = Options { loss_window, ..options };
+            Ok(process::open_files(files, process::place(dir, kernel_logs), owner, empty, options)?.0)
+        }
+    }
+}
+
 /// What is left of a log: the snapshot, and the batches behind it.
 pub type Salvaged = (Option<(OpNumber, Bytes)>, Vec<LogEntry>);
 
 /// What can be read of the log in a directory that [`open`] refuses as damaged, up to the damage. Changes nothing. More may have been acknowledged.
 pub fn salvage(dir: &Path, id: ReplicaId, config_hash: u64) -> Result<Salvaged, StorageError> {
-    let found = Found::read(&RealFiles::open_read_only(dir)?, Owner { id, config_hash }, 0, true)?;
+    let (files, owner) = (RealFiles::open_read_only(dir)?, Owner { id, config_hash });
+    let found = Found::read(&files, owner, 0, true)?;
     let is_damaged = found.state == LogState::Incomplete;
-    match found.into_log() {
+    match found.into_log(&files, owner)? {
         (None, log) if log.is_empty() && is_damaged => Err(StorageError::NoLog { path: dir.to_owned() }),
         salvaged => Ok(salvaged),
     }

@@ -11,7 +11,6 @@ use std::fs::File;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use electrode::types::{OpNumber, ReplicaId, View};
@@ -20,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use super::disk::{self, Options, Owner, Stepper};
 use super::files::{Files, RealFiles};
-use super::{Durability, Empty, LOSS_WINDOW_DEFAULT, Opened, StorageError, checked, past_file};
+use super::{Durability, Empty, Opened, StorageError, checked, past_file};
 use crate::core::log::LogEntry;
 
 const FILE: &str = "process.json";
@@ -112,21 +111,9 @@ pub fn open(
     config_hash: u64,
     empty: impl Into<Empty>,
 ) -> Result<Opened, StorageError> {
-    open_with_window(dir, logs, id, config_hash, empty.into(), LOSS_WINDOW_DEFAULT)
-}
-
-/// Like [`open`], with another bound on how long a write stays unsynced.
-pub(crate) fn open_with_window(
-    dir: &Path,
-    logs: &Path,
-    id: ReplicaId,
-    config_hash: u64,
-    empty: Empty,
-    loss_window: Duration,
-) -> Result<Opened, StorageError> {
-    let files = Arc::new(RealFiles::open(dir)?);
-    let options = Options { loss_window, ..Options::new(Durability::Process) };
-    open_files(files, place(dir, logs), Owner { id, config_hash }, empty, options).map(|(opened, _)| opened)
+    let (files, options) = (Arc::new(RealFiles::open(dir)?), Options::new(Durability::Process));
+    open_files(files, place(dir, logs), Owner { id, config_hash }, empty.into(), options)
+        .map(|(opened, _)| opened)
 }
 
 /// Opens a directory whose pinned log is at `path`.

@@ -10,8 +10,8 @@ use super::disk::{Found, Owner};
 use super::files::RealFiles;
 use super::state_file::StateFile;
 use super::{Durability, Empty, StorageError, past_file, process};
-use crate::core::LogState;
 use crate::core::log::LogEntry;
+use crate::core::{LogState, Past};
 
 /// What a data directory holds.
 #[derive(Clone, Debug)]
@@ -46,7 +46,7 @@ pub fn read(
         Found::read(&files, Owner { id, config_hash }, state.map_or(0, |state| state.incarnation), true)?;
     warnings.append(&mut found.warnings);
     let is_intact = found.state == LogState::Intact;
-    let (snapshot, mut log) = found.into_log();
+    let (snapshot, mut log) = found.into_log(&files, Owner { id, config_hash })?;
     if let Some(state) = state.filter(|_| mode == Durability::Process && is_intact) {
         let pinned = process::place(dir, kernel_logs.unwrap_or(Path::new(kept::DIR)));
         let tail = process::read_tail(
@@ -67,6 +67,12 @@ pub fn read(
         ));
     }
     Ok(Contents { snapshot, log, warnings })
+}
+
+/// Whether the next start in `dir` would count as the first, and what earlier starts have recorded.
+pub(crate) fn read_history(dir: &Path) -> Result<(bool, Past), StorageError> {
+    let files = RealFiles::open_read_only(dir)?;
+    Ok((StateFile::read(&files)?.is_none_or(|state| !state.has_lived()), past_file::read(&files)?))
 }
 
 /// Turns damage to a metadata file into a warning: the log can be read without it.

@@ -99,7 +99,7 @@ impl StateFile {
     }
 
     /// The state in `files`, if there is one.
-    fn read(files: &dyn Files) -> Result<Option<Self>, StorageError> {
+    pub(super) fn read(files: &dyn Files) -> Result<Option<Self>, StorageError> {
         let Some(state) = checked::read_one_of::<State>(files, FILE, SCHEMA..=SCHEMA_CHANGEABLE)? else {
             return Ok(None);
         };

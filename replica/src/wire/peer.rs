@@ -343,12 +343,17 @@ impl Refusal {
     pub const FENCED: Self = Self::Restarted { known: u32::MAX };
     /// The member was removed for good (M9).
     pub const REMOVED: Self = Self::Restarted { known: u32::MAX - 1 };
+    /// An initial voter lacks the backup from which the group starts (D14). No configuration has the hash 0.
+    pub(crate) const NOT_RESTORED: Self = Self::ConfigMismatch { theirs: 0, yours: 0 };
 }
 
 impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             &Self::REMOVED => f.write_str("this replica was removed from the group for good. To use its host again, add it with a new ID and port"),
+            &Self::NOT_RESTORED => f.write_str(
+                "the group starts from a backup that this replica lacks: restore all initial voters from the same backup",
+            ),
             &Self::FENCED => f.write_str(
                 "the group was recovered without this replica, whose data directory may hold writes that the group gave up. Move the \
                  directory aside and start as a replacement with an empty one",

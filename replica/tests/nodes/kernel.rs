@@ -70,3 +70,30 @@ fn every_write_is_applied_once_whatever_the_network_does() {
     }
     assert_eq!(nodes[1].write("home".into()).wait(), Ok(301));
 }
+
+/// The gates of a restored group open in view 0 with a log that does not start at op 1.
+#[test]
+fn a_backup_is_taken_and_restored_over_a_lossy_network() {
+    if !crate::privileged::privileged("a_backup_is_taken_and_restored_over_a_lossy_network") {
+        return;
+    }
+    let fabric = Fabric::new(FabricConfig { hosts: 3, ..FabricConfig::default() }).unwrap();
+    let faults = fabric.faults().unwrap();
+    faults.set_all(&LinkFaults { loss: 0.05, ..LinkFaults::default() }).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let (file, page) = (directory.path().join("backup"), "x".repeat(200_000));
+    for number in 1..=2 {
+        let group =
+            Group::new(number, fabric.hosts().iter().map(|host| (host.addr(), 7100).into()).collect());
+        let nodes = [0, 1, 2].map(|id| {
+            let builder = Node::<Visits>::builder(group.clone(), id)
+                .endpoint(|config| config.backend = Backend::Ebpf)
+                .timeout(crate::PATIENCE);
+            let builder = if number == 1 { builder } else { builder.restore(&file) };
+            fabric.host(id.into()).netns().run(|| builder.start()).unwrap().unwrap()
+        });
+        assert_eq!(nodes[0].write(page.clone()).wait(), Ok(number.into()));
+        let save = || crate::backup::eventually(|| nodes[0].admin().backup()).save(&file);
+        fabric.host(0).netns().run(save).unwrap().unwrap();
+    }
+}

@@ -1,6 +1,7 @@
 //! Members of one group in this process, over loopback, as the authors of services use them.
 
 mod admin;
+mod backup;
 mod diverge;
 mod example;
 mod identity;

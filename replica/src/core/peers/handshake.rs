@@ -16,7 +16,7 @@
 //! come from clocks, so only their equality matters.
 //!
 //! The cluster ID is a hash of the first committed op. It tells a directory of an earlier group with the same configuration from a
-//! lost one. Before the first op there is nothing to lose.
+//! lost one. Before the first op there is nothing to lose. A group that starts from a backup takes its ID from the backup (D14).
 
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
 
@@ -273,6 +273,16 @@ impl Handshake {
         }
         if peers[from].is_foreign(state, incarnation) {
             peers.mark_foreign(ctx, state, from);
+            return false;
+        }
+        // An initial voter without the backup would order other ops under the backup's op numbers (D14).
+        if state.past().is_restored()
+            && ctx.config.votes(from)
+            && !is_replacement(greeting.storage_id)
+            && peers[from].reports(incarnation).queries.cluster.response == Some(0)
+            && !ctx.planted(Plant::R1)
+        {
+            ctx.send(from, PeerMessage::Refused { incarnation, reason: Refusal::NOT_RESTORED });
             return false;
         }
         // It may have come back with another directory.

@@ -34,7 +34,7 @@ impl Header {
     pub(super) fn origin(&self) -> Origin {
         if self.is_counted() {
             Origin::Store
-        } else if machine_id::is_snapshot_tag(self.contents.get()) {
+        } else if machine_id::is_app_tag(self.contents.get()) {
             Origin::App
         } else if self.image_version.get() == 0 {
             Origin::NotStore

@@ -34,7 +34,7 @@ pub(super) fn restore_machine(
     }
     restored?;
     // A machine may have had no digest when it wrote the image, or may have none any more.
-    if header.is_counted() || (origin != Origin::App && kept != 0 && digest != 0) {
+    if header.is_counted() || (!machine_id::is_tag(kept) && kept != 0 && digest != 0) {
         return Err(SnapshotError::Inconsistent("the restored state has the wrong digest"));
     }
     Ok(())

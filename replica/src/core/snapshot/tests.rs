@@ -1,3 +1,5 @@
+use std::os::unix::fs::FileExt;
+
 use super::*;
 use crate::core::service::Service;
 use crate::machine::{At, StateMachine};

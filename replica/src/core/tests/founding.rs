@@ -196,3 +196,25 @@ fn half_of_all_members_do_not_end_one_that_was_away_while_voters_changed() {
         }
     }
 }
+
+/// Without D14, members that hold ops 1 to 9 follow a leader that is about to order op 1.
+#[test]
+fn a_restored_member_follows_no_leader_that_lacks_the_backup() {
+    use crate::core::plant::{Plant, Plants};
+
+    for (plants, follows) in [(Plants::NONE, false), (Plant::R1.into(), true)] {
+        let restored = |me| {
+            let mut config = ReplicaConfig { plants, ..config(me, 3) };
+            config.past.mark_restored();
+            config.past.be_of(77);
+            let loaded = Some((service::Service::new(8), op(9)));
+            Replica::start_loaded(0, config, Memory::Nothing, Default::default(), loaded).unwrap()
+        };
+        let mut group = [Replica::new(0, config(0, 3)).unwrap(), restored(1), restored(2)];
+        talk(&mut group);
+        group.iter_mut().for_each(|replica| replica.on_tick(100 * MS));
+        talk(&mut group);
+        assert_eq!(group[1].is_led(), follows);
+        assert_eq!(group[0].role(), if follows { RoleName::Leader } else { RoleName::Stopped });
+    }
+}

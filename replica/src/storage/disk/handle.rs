@@ -1,5 +1,6 @@
 //! The replica's side of the storage on disk.
 
+use std::io::{Read, Take};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::mpsc;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -11,7 +12,7 @@ use electrode::types::{OpNumber, ReplicaId, View};
 
 use super::journal::Journal;
 use super::queue::{Command, Installation, QUEUED_BYTES_MAX, Queue, Shared};
-use super::snapshot_file::Source;
+use super::snapshot_file::{self, SnapshotRef, Source};
 use super::staging::StagingArea;
 use super::syncer::{SYNCS_PER_WINDOW, Syncer};
 use super::watermark::Watermark;
@@ -32,6 +33,9 @@ pub(super) struct DiskStorage {
     shared: Arc<Shared>,
     workers: Workers,
     staging: StagingArea,
+    owner: Owner,
+    /// The snapshot with which the storage was opened.
+    initial_snapshot: Option<SnapshotRef>,
     /// Last op that was queued.
     end: OpNumber,
     /// Last op that was reported as durable.
@@ -88,7 +92,7 @@ impl DiskStorage {
         options: Options,
     ) -> Result<(Self, Option<Stepper>), StorageError> {
         let system = |what| StorageError::io(what, files.path(""));
-        let progress = journal.progress();
+        let (progress, initial_snapshot) = (journal.progress(), journal.snapshot());
         let Options { mode, stepped, loss_window, .. } = options;
         let polled = mode == Durability::Process;
         let shared = Arc::new(Shared::new(progress, !polled).map_err(system("creating an eventfd for"))?);
@@ -132,6 +136,8 @@ impl DiskStorage {
                 shared,
                 workers,
                 staging,
+                owner,
+                initial_snapshot,
                 end,
                 reported: end,
                 loss_window,
@@ -237,6 +243,11 @@ impl Storage for DiskStorage {
         let progress = result.recv().expect("an answer comes before the command counts as done")?;
         (self.end, self.reported) = (progress.durable, progress.durable);
         Ok(())
+    }
+
+    fn open_snapshot(&mut self) -> Result<Option<Take<Box<dyn Read>>>, StorageError> {
+        let Some(snapshot) = self.initial_snapshot.take() else { return Ok(None) };
+        Ok(Some(snapshot_file::open(&*self.files, self.owner, snapshot)?.take(snapshot.bytes)))
     }
 
     fn snapshot_staging(&self) -> Staging {

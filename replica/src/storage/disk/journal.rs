@@ -89,6 +89,10 @@ impl Journal {
         }
     }
 
+    pub(super) fn snapshot(&self) -> Option<SnapshotRef> {
+        self.snapshot.map(|(snapshot, _)| snapshot)
+    }
+
     /// See [`crate::storage::Storage::is_snapshot_premature`].
     pub(super) fn is_snapshot_premature(&self) -> bool {
         self.snapshot.is_some_and(|(snapshot, _)| self.replay_bytes < snapshot.bytes)

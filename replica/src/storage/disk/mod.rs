@@ -122,6 +122,8 @@ pub(super) struct Options {
     pub(super) loss_window: Duration,
     /// `process`: the host restarted while the log had unsynced writes, so any of its later segments may be damaged.
     pub(super) lost_power: bool,
+    /// The snapshot's bytes are left to [`super::Storage::open_snapshot`].
+    pub(super) streams_snapshot: bool,
 }
 
 impl Options {
@@ -132,6 +134,7 @@ impl Options {
             segment_bytes_max: 16 << 20,
             loss_window: LOSS_WINDOW_DEFAULT,
             lost_power: false,
+            streams_snapshot: false,
         }
     }
 }

@@ -76,11 +76,16 @@ impl Found {
         Ok(Self { replayed: prefix, orphan, state: LogState::Incomplete, warnings: vec![warning] })
     }
 
-    pub(in crate::storage) fn into_log(self) -> Salvaged {
+    pub(in crate::storage) fn into_log(
+        self,
+        files: &dyn Files,
+        owner: Owner,
+    ) -> Result<Salvaged, StorageError> {
         let Some(replayed) = self.replayed.filter(|_| self.orphan.is_none()) else {
-            return (self.orphan, Vec::new());
+            return Ok((self.orphan, Vec::new()));
         };
-        (replayed.snapshot(), replayed.ledger.into_spans().into_iter().map(|(entry, _)| entry).collect())
+        let snapshot = replayed.read_snapshot(files, owner)?;
+        Ok((snapshot, replayed.ledger.into_spans().into_iter().map(|(entry, _)| entry).collect()))
     }
 }
 
@@ -127,7 +132,11 @@ pub(in crate::storage) fn open(
     if mode == Durability::Process {
         syncer::sync_segments(&*files, replayed.segments[0], replayed.end().segment)?;
     }
-    let (installed, mut snapshot) = (replayed.installed, replayed.snapshot());
+    let installed = replayed.installed;
+    let mut snapshot = match options.streams_snapshot {
+        true => replayed.snapshot.map(|(snapshot, _)| (snapshot.op, Bytes::new())),
+        false => replayed.read_snapshot(&*files, owner)?,
+    };
     let current = replayed.snapshot.map(|(snapshot, _)| snapshot.number);
     let numbers = Numbers::after(
         list(&*files)?.iter().filter_map(|name| snapshot_file::number(name)).max().unwrap_or(0),

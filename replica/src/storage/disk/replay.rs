@@ -24,7 +24,6 @@ pub(super) struct Replayed {
     pub(super) ledger: Ledger<(LogEntry, Placed)>,
     /// The snapshot, and the segment whose record refers to it.
     pub(super) snapshot: Option<(SnapshotRef, u64)>,
-    snapshot_bytes: Option<Bytes>,
     /// View of the newest installation that is found; the last normal view is at least this.
     pub(super) installed: View,
 }
@@ -38,8 +37,14 @@ impl Replayed {
         }
     }
 
-    pub(super) fn snapshot(&self) -> Option<(OpNumber, Bytes)> {
-        self.snapshot.map(|(snapshot, _)| snapshot.op).zip(self.snapshot_bytes.clone())
+    pub(super) fn read_snapshot(
+        &self,
+        files: &dyn Files,
+        owner: Owner,
+    ) -> Result<Option<(OpNumber, Bytes)>, StorageError> {
+        self.snapshot
+            .map(|(snapshot, _)| Ok((snapshot.op, snapshot_file::read(files, owner, snapshot)?)))
+            .transpose()
     }
 
     /// Whether there is nothing in the log, and never was.
@@ -54,7 +59,7 @@ impl Span for (LogEntry, Placed) {
     }
 }
 
-/// Reads segments and snapshot; `None` if there is no segment. Changes nothing.
+/// Reads the segments and verifies the snapshot; `None` if there is no segment. Changes nothing.
 pub(super) fn replay(files: &dyn Files, owner: Owner) -> Result<Option<Replayed>, StorageError> {
     replay_until(files, owner, None, &mut Position::default())
 }
@@ -134,10 +139,11 @@ fn replay_until(
         });
     }
     *damage = snapshot.map_or(*damage, |(_, record)| record);
-    let snapshot_bytes =
-        snapshot.map(|(snapshot, _)| snapshot_file::read(files, owner, snapshot)).transpose()?;
+    if let Some((snapshot, _)) = snapshot {
+        snapshot_file::scan(files, owner, snapshot, |_| ())?;
+    }
     let snapshot = snapshot.map(|(snapshot, record)| (snapshot, record.segment));
-    Ok(Some(Replayed { segments: numbers.into(), last: scan, ledger, snapshot, snapshot_bytes, installed }))
+    Ok(Some(Replayed { segments: numbers.into(), last: scan, ledger, snapshot, installed }))
 }
 
 struct State {

@@ -9,6 +9,7 @@ use zerocopy::little_endian::{U32, U64};
 use zerocopy::{FromBytes, Immutable, IntoBytes, KnownLayout, Unaligned};
 
 use super::Owner;
+use crate::core::snapshot::encoded::ReadParts;
 use crate::core::snapshot::{Measured, Snapshot};
 use crate::storage::StorageError;
 use crate::storage::files::{Files, UNFINISHED, Unfinished, read_if_there, write_whole};
@@ -181,27 +182,54 @@ pub(super) fn write(
     Ok(snapshot)
 }
 
-/// Reads a snapshot that the log refers to.
+/// Opens a snapshot that the log refers to, and returns a reader of its body.
+pub(super) fn open(
+    files: &dyn Files,
+    owner: Owner,
+    snapshot: SnapshotRef,
+) -> Result<Box<dyn Read>, StorageError> {
+    let (name, mut found) = (name(snapshot.number), [0; size_of::<Header>()]);
+    let reason = match files.reader(&name).and_then(|mut file| file.read_exact(&mut found).map(|()| file)) {
+        Ok(file) if found == header(owner, snapshot).as_bytes() => return Ok(file),
+        Err(e) if e.kind() == io::ErrorKind::NotFound => "the snapshot that the log refers to is missing",
+        Err(e) if e.kind() != io::ErrorKind::UnexpectedEof => {
+            return Err(StorageError::io("reading", files.path(&name))(e));
+        }
+        _ => "not the snapshot that the log refers to",
+    };
+    Err(StorageError::Damaged { path: files.path(&name), offset: 0, reason: reason.into() })
+}
+
+/// Passes the body to `take` in parts, and then verifies its length and checksum.
+pub(super) fn scan(
+    files: &dyn Files,
+    owner: Owner,
+    snapshot: SnapshotRef,
+    mut take: impl FnMut(&[u8]),
+) -> Result<(), StorageError> {
+    let (mut file, mut crc, path) = (open(files, owner, snapshot)?, 0, files.path(&name(snapshot.number)));
+    let read = ReadParts::new(&mut file, snapshot.bytes).drain(|part| {
+        crc = crc32c::crc32c_append(crc, part);
+        take(part);
+    });
+    match read.and_then(|()| file.read(&mut [0])) {
+        Ok(0) if crc == snapshot.crc => Ok(()),
+        Err(e) if e.kind() != io::ErrorKind::UnexpectedEof => Err(StorageError::io("reading", path)(e)),
+        _ => Err(StorageError::Damaged {
+            path,
+            offset: size_of::<Header>() as u64,
+            reason: "snapshot checksum mismatch".into(),
+        }),
+    }
+}
+
+/// Reads the whole body into memory.
 pub(super) fn read(files: &dyn Files, owner: Owner, snapshot: SnapshotRef) -> Result<Bytes, StorageError> {
-    let name = name(snapshot.number);
-    let damaged = |offset, reason: &str| StorageError::Damaged {
-        path: files.path(&name),
-        offset,
-        reason: reason.into(),
-    };
-    let Some(file) = read_if_there(files, &name)? else {
-        return Err(damaged(0, "the snapshot that the log refers to is missing"));
-    };
-    match Header::read_from_prefix(&file) {
-        Ok((found, _)) if found == header(owner, snapshot) => {}
-        _ => return Err(damaged(0, "not the snapshot that the log refers to")),
-    }
-    let begin = size_of::<Header>();
-    let body = Bytes::from(file).slice(begin..);
-    if body.len() as u64 != snapshot.bytes || crc32c::crc32c(&body) != snapshot.crc {
-        return Err(damaged(begin as u64, "snapshot checksum mismatch"));
-    }
-    Ok(body)
+    let mut body = Vec::new();
+    // A damaged header can state any length, which the scan reports.
+    let _ = body.try_reserve_exact(snapshot.bytes as usize);
+    scan(files, owner, snapshot, |part| body.extend_from_slice(part))?;
+    Ok(body.into())
 }
 
 /// The readable snapshot file with the highest op, whether the log refers to it or not. Snapshots hold committed ops only.

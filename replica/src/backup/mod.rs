@@ -1,0 +1,117 @@
+//! Backups of any state machine. A backup is an encoded [snapshot](crate::core::snapshot).
+
+mod error;
+mod pending;
+mod replay;
+mod restore;
+mod source;
+
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+pub use self::error::BackupError;
+pub(crate) use self::restore::Restore;
+pub use self::source::BackupSource;
+use crate::core::CLIENT_SESSIONS_MAX;
+use crate::core::service::Service;
+use crate::core::snapshot::encoded::{self, ReadParts, Summary};
+use crate::machine::StateMachine;
+use crate::machine_id;
+
+/// Describes a backup.
+#[derive(Copy, Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct BackupInfo {
+    /// The last op that it includes.
+    pub op: u64,
+    /// The cluster time of that op.
+    pub time: SystemTime,
+    /// The state's layout: [`App::VERSION`](crate::App::VERSION), or the version of the [`Image`](crate::Image).
+    pub version: u32,
+    /// Its size.
+    pub bytes: u64,
+    /// Its checksum, which tells copies of one backup from different backups.
+    pub checksum: u64,
+}
+
+impl BackupInfo {
+    fn of(Summary { op, clock_ms, image_version, checksum, total_bytes, .. }: Summary) -> Self {
+        let time = SystemTime::UNIX_EPOCH + Duration::from_millis(clock_ms);
+        Self { op, time, version: image_version, bytes: total_bytes, checksum }
+    }
+}
+
+/// A backup file with a valid checksum. [`BackupSource`] creates such files, and [`Builder::restore`](crate::Builder::restore) starts
+/// a group from one.
+///
+/// # Examples
+///
+/// ```no_run
+/// use electrode_replica::{App, Backup, BackupError, Typed};
+///
+/// fn inspect<A: App>(path: &str) -> Result<A, BackupError> {
+///     let backup = Backup::open(path)?;
+///     println!("the state after op {}", backup.info().op);
+///     Ok(backup.load(Typed(A::default()))?.0)
+/// }
+/// ```
+#[derive(Debug)]
+pub struct Backup {
+    path: PathBuf,
+    file: File,
+    summary: Summary,
+}
+
+impl Backup {
+    /// Opens a backup, and reads through it to verify its checksum. That covers all but the format and version numbers, which
+    /// [`Self::load`] checks.
+    ///
+    /// # Errors
+    ///
+    /// [`BackupError::Corrupt`] if the file is damaged, truncated or not a backup, and [`BackupError::Io`] if it cannot be read.
+    #[doc(alias = "verify")]
+    pub fn open(path: impl AsRef<Path>) -> Result<Self, BackupError> {
+        let path = path.as_ref().to_owned();
+        let read = || {
+            if !path.metadata()?.is_file() {
+                return Err(std::io::Error::other("not a regular file"));
+            }
+            let file = File::open(&path)?;
+            Ok((encoded::check(&file, file.metadata()?.len())?, file))
+        };
+        let (summary, file) = read().map_err(BackupError::file("read", &path))?;
+        Ok(Self { summary: summary.map_err(BackupError::Corrupt)?, path, file })
+    }
+
+    /// Returns the path of the file.
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Describes the backup.
+    pub fn info(&self) -> BackupInfo {
+        BackupInfo::of(self.summary)
+    }
+
+    /// Decodes the backup into a new `machine`, as a restore would. Wrap an [`App`](crate::App) in [`Typed`](crate::Typed).
+    ///
+    /// # Errors
+    ///
+    /// [`BackupError::WrongMachine`] if the backup names another state machine, and [`BackupError::Undecodable`] if `machine` rejects
+    /// it or ends up with another digest.
+    pub fn load<M: StateMachine>(&self, machine: M) -> Result<M, BackupError> {
+        self.load_service(machine).map(Service::into_machine)
+    }
+
+    fn load_service<M: StateMachine>(&self, machine: M) -> Result<Service<M>, BackupError> {
+        let (expected, Summary { contents, total_bytes, .. }) = (machine.machine_id(), self.summary);
+        if !machine_id::may_succeed(contents, machine_id::snapshot_tag(&expected).unwrap_or(0)) {
+            return Err(BackupError::WrongMachine { expected });
+        }
+        let mut parts = ReadParts::new(encoded::from_start(&self.file), total_bytes);
+        let restored = Service::restore_parts(machine, &mut parts, total_bytes, CLIENT_SESSIONS_MAX);
+        parts.finish().map_err(BackupError::file("read", &self.path))?;
+        Ok(restored.map_err(BackupError::Undecodable)?.0)
+    }
+}

@@ -1,0 +1,43 @@
+//! Rebuilds the state from the data directory of a stopped member.
+
+use electrode::types::OpNumber;
+
+use super::BackupError;
+use crate::core::CLIENT_SESSIONS_MAX;
+use crate::core::service::Service;
+use crate::core::snapshot::Origin;
+use crate::machine::StateMachine;
+use crate::storage::Salvaged;
+use crate::wire::batch;
+
+/// Applies the whole log, because only a quorum could tell which of its last ops are committed. Returns the state and its last op.
+pub(super) fn replay<M: StateMachine>(
+    machine: M,
+    (snapshot, log): Salvaged,
+) -> Result<(Service<M>, OpNumber), BackupError> {
+    let (mut service, mut applied) = match snapshot {
+        // Only the store counts its images. Another machine's untagged image can decode as an empty store.
+        Some((_, bytes))
+            if Origin::read(&bytes[..]) == Some(Origin::NotStore) && machine.image().counted.is_some() =>
+        {
+            return Err(BackupError::WrongMachine { expected: machine.machine_id() });
+        }
+        Some((_, bytes)) => {
+            Service::restore_into(machine, &bytes, CLIENT_SESSIONS_MAX).map_err(BackupError::Undecodable)?
+        }
+        None => (Service::of(machine, CLIENT_SESSIONS_MAX), OpNumber(0)),
+    };
+    let failed = |op: OpNumber, reason: String| BackupError::Replay { op: op.0, reason };
+    for logged in log {
+        let (time_ms, entries) =
+            batch::open(&logged.payload).map_err(|error| failed(logged.first, error.to_string()))?;
+        for (op, entry) in (logged.first.0..).map(OpNumber).zip(entries) {
+            let entry = entry.map_err(|error| failed(op, error.to_string()))?;
+            if op > applied {
+                service.execute(op, time_ms, entry).map_err(|halt| failed(op, halt.0))?;
+                applied = op;
+            }
+        }
+    }
+    if applied == OpNumber(0) { Err(BackupError::Empty) } else { Ok((service, applied)) }
+}

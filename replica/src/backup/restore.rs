@@ -1,0 +1,82 @@
+//! Gives a member of a new group its initial state (D14).
+//!
+//! The directory is marked as restored, then gets its cluster ID, then the snapshot. Until the member has joined a view, it starts only
+//! with a backup, so an interrupted restore never looks like an empty group.
+
+use std::path::{Path, PathBuf};
+
+use electrode::types::{OpNumber, View};
+
+use super::{Backup, BackupError};
+use crate::core::Past;
+use crate::core::service::Service;
+use crate::core::snapshot::{SnapshotError, encoded};
+use crate::machine::StateMachine;
+use crate::storage::{self, Opened};
+
+/// Leaves the group half of the gate's 48 bits.
+const OP_MAX: u64 = 1 << 47;
+
+pub(crate) struct Restore {
+    backup: Backup,
+    dir: Option<PathBuf>,
+}
+
+impl Restore {
+    /// Checks the backup and the data directory, and changes neither.
+    pub fn prepare(file: &Path, dir: Option<&Path>) -> Result<Self, BackupError> {
+        let restore = Self { backup: Backup::open(file)?, dir: dir.map(Path::to_owned) };
+        if !(1..=OP_MAX).contains(&restore.backup.summary.op) {
+            return Err(BackupError::Corrupt(SnapshotError::Inconsistent("its op number is out of range")));
+        }
+        if let Some(dir) = dir.filter(|dir| dir.is_dir()) {
+            let (first_life, past) = storage::read_history(dir)?;
+            restore.check_unused(first_life, &past)?;
+        }
+        Ok(restore)
+    }
+
+    fn cluster_id(&self) -> u64 {
+        self.backup.summary.checksum.max(1)
+    }
+
+    /// A start that promised nothing can be repeated. Peers that were met are not asked for their cluster ID again.
+    fn check_unused(&self, first_life: bool, past: &Past) -> Result<(), BackupError> {
+        let is_blank = past.founding() == 0 && !past.has_met_peers();
+        if first_life && !past.forgot() && (is_blank || past.founding() == self.cluster_id()) {
+            return Ok(());
+        }
+        Err(BackupError::NotEmpty(self.dir.clone().unwrap_or_default()))
+    }
+
+    /// Marks the directory, which is now locked.
+    pub fn claim(&self, stored: &mut Opened) -> Result<(), BackupError> {
+        self.check_unused(stored.first_life, &stored.past)?;
+        stored.past.mark_restored();
+        Ok(stored.storage.save_past(&stored.past)?)
+    }
+
+    /// Loads the backup into `machine` and, if the log is `durable`, into the storage. The old group's membership is left out.
+    pub fn install<M: StateMachine>(
+        self,
+        machine: M,
+        stored: &mut Opened,
+        durable: bool,
+    ) -> Result<(Service<M>, OpNumber), BackupError> {
+        let Backup { path, file, summary } = &self.backup;
+        let (mut service, op) = (self.backup.load_service(machine)?, OpNumber(summary.op));
+        let membership = service.take_membership();
+        stored.past.be_of(self.cluster_id());
+        stored.storage.save_past(&stored.past)?;
+        if durable && stored.snapshot.is_none() {
+            let (mut staged, open) =
+                (stored.storage.snapshot_staging().begin(), || encoded::from_start(file));
+            encoded::copy_without_membership(open, summary.total_bytes, &membership, |part| {
+                staged.write(part)
+            })
+            .map_err(BackupError::file("read", path))?;
+            stored.storage.install(View(0), OpNumber(0), Some((op, staged.commit(op))), &[])?;
+        }
+        Ok((service, op))
+    }
+}

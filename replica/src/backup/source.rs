@@ -1,0 +1,261 @@
+//! Takes a backup from a running group, from one member or from a data directory.
+
+use std::fmt;
+use std::fs::File;
+use std::io::{self, Read, Seek, Write};
+use std::net::UdpSocket;
+use std::path::Path;
+use std::time::Duration;
+
+use electrode::types::{OpNumber, ReplicaId};
+
+use super::pending::PendingFile;
+use super::replay::replay;
+use super::{Backup, BackupError, BackupInfo};
+use crate::client::copy::stream_state;
+use crate::client::membership::Membership;
+use crate::client::session::Group;
+use crate::client::socket::open_socket;
+use crate::config::{ClusterConfig, Durability};
+use crate::core::snapshot::encoded::Summary;
+use crate::core::snapshot::{Measured, Snapshot};
+use crate::machine::StateMachine;
+use crate::node::process::NodeStatus;
+use crate::node::status_client::{ANSWER_TIMEOUT, StatusClient, backup_donor};
+use crate::{machine_id, storage};
+
+/// How long to wait for the members' current addresses. Release 0.1.0 never reports them.
+const DISCOVERY_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// Takes one backup: the state and the client sessions after one op.
+///
+/// Every call blocks. A running member streams the backup while it keeps serving, and neither end holds all its bytes in memory.
+///
+/// # Examples
+///
+/// ```no_run
+/// use electrode_replica::{BackupSource, Group};
+///
+/// let info = BackupSource::group(&Group::load("cluster.toml")?)?.save("orders.backup")?;
+/// println!("{} bytes, up to op {}", info.bytes, info.op);
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+pub struct BackupSource {
+    member: u8,
+    state: State,
+    warnings: Vec<String>,
+    progress: Box<dyn FnMut(u64, u64) + Send>,
+}
+
+enum State {
+    /// The backup must include the op `oldest`.
+    Remote { socket: UdpSocket, group: Group, oldest: OpNumber },
+    /// The machine outlives its image, which may refer to the machine's files.
+    Replayed { snapshot: Box<Snapshot>, _machine: Box<dyn Send> },
+}
+
+impl BackupSource {
+    /// Selects an up-to-date member of a running group, preferably a follower. The backup will include every write that was
+    /// acknowledged before this call. Any client can call this; on a node, [`Admin::backup`](crate::Admin::backup) does the same.
+    ///
+    /// # Errors
+    ///
+    /// [`BackupError::NoLeader`] without a quorum or during an election, and [`BackupError::Empty`] before the group's first op.
+    pub fn group(config: &crate::Group) -> Result<Self, BackupError> {
+        Self::of_group(discover(config)?)
+    }
+
+    pub(crate) fn of_group(group: Group) -> Result<Self, BackupError> {
+        let (member, oldest) =
+            backup_donor(&statuses(&group)?, group.voters()).ok_or(BackupError::NoLeader)?;
+        Self::remote(group, member.0, oldest, Vec::new())
+    }
+
+    /// Selects what the running member `id` has applied, even if the group has no quorum. **Acknowledged writes may be missing.**
+    ///
+    /// # Errors
+    ///
+    /// Fails if the member does not exist, does not respond or has applied nothing.
+    pub fn member(config: &crate::Group, id: u8) -> Result<Self, BackupError> {
+        let group = discover(config)?;
+        let status = statuses(&group)?.into_iter().nth(id.into()).ok_or(BackupError::NoSuchMember(id))?;
+        let status = status.ok_or(BackupError::Unreachable(id))?.replica;
+        let (applied, last_op) = (status.applied, status.last_op);
+        if applied == OpNumber(0) && last_op > applied {
+            return Err(BackupError::NotLoaded { member: id, last_op: last_op.0 });
+        }
+        let warning = format!(
+            "replica {id} has applied the ops up to {applied}. It holds {} later ops that are not known to be committed, and it \
+             may have missed others",
+            last_op.0.saturating_sub(applied.0)
+        );
+        Self::remote(group, id, applied, vec![warning])
+    }
+
+    /// Replays the data directory of the stopped member `id` into a new `machine`, up to the first damage. The directory is only read.
+    /// **Writes that the member missed are absent**, and its last ops may never have been acknowledged.
+    ///
+    /// Pass `kernel_logs` if the member ran with [`Builder::kernel_logs`](crate::Builder::kernel_logs). This call holds the stored
+    /// snapshot and log in memory.
+    ///
+    /// # Errors
+    ///
+    /// [`BackupError::Storage`] if the directory is in use, has durability `memory`, or belongs to another member, group or machine.
+    /// Also fails if it holds no op, or if `machine` cannot decode its contents.
+    pub fn data_dir(
+        config: &crate::Group,
+        id: u8,
+        dir: impl AsRef<Path>,
+        kernel_logs: Option<&Path>,
+        machine: impl StateMachine,
+    ) -> Result<Self, BackupError> {
+        // A directory without a log is refused by its mode.
+        let mode = if config.durability == Durability::Memory { Durability::Disk } else { config.durability };
+        let storage::Contents { snapshot, log, warnings } =
+            storage::read(dir.as_ref(), kernel_logs, mode, ReplicaId(id), config.config_hash())?;
+        storage::check_machine(dir.as_ref(), &machine, &log)?;
+        if snapshot.is_none() && log.is_empty() && !warnings.is_empty() {
+            return Err(BackupError::Replay { op: 1, reason: warnings.join("; ") });
+        }
+        let (service, op) = replay(machine, (snapshot, log))?;
+        let snapshot = Box::new(service.snapshot(op));
+        Ok(Self::new(id, State::Replayed { snapshot, _machine: Box::new(service.into_machine()) }, warnings))
+    }
+
+    fn remote(
+        group: Group,
+        member: u8,
+        oldest: OpNumber,
+        warnings: Vec<String>,
+    ) -> Result<Self, BackupError> {
+        if oldest == OpNumber(0) {
+            return Err(BackupError::Empty);
+        }
+        let socket = open_socket(&group).map_err(BackupError::io("open a socket"))?;
+        Ok(Self::new(member, State::Remote { socket, group, oldest }, warnings))
+    }
+
+    fn new(member: u8, state: State, warnings: Vec<String>) -> Self {
+        Self { member, state, warnings, progress: Box::new(|_, _| ()) }
+    }
+
+    /// Returns the index of the member that supplies the state.
+    pub fn id(&self) -> u8 {
+        self.member
+    }
+
+    /// Returns the known reasons why the backup may lack acknowledged writes.
+    pub fn warnings(&self) -> &[String] {
+        &self.warnings
+    }
+
+    /// Sets a callback that gets the bytes written so far and the total.
+    #[must_use]
+    pub fn progress(self, progress: impl FnMut(u64, u64) + Send + 'static) -> Self {
+        Self { progress: Box::new(progress), ..self }
+    }
+
+    /// Writes the backup to `PATH.part`, verifies its checksum, syncs it and renames it to `path`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the transfer or the file system fails, if another backup is writing to `path`, or if `path` holds a backup that names
+    /// another state machine. An existing file is only ever replaced by a complete backup.
+    pub fn save(self, path: impl AsRef<Path>) -> Result<BackupInfo, BackupError> {
+        self.save_checked(path, |_| Ok(()))
+    }
+
+    /// Like [`Self::save`], but calls `check` before the rename. Use [`Backup::load`] there to prove that the state decodes.
+    ///
+    /// # Errors
+    ///
+    /// As for `save`, or the error of `check`.
+    pub fn save_checked<T>(
+        mut self,
+        path: impl AsRef<Path>,
+        check: impl FnOnce(&Backup) -> Result<T, BackupError>,
+    ) -> Result<BackupInfo, BackupError> {
+        let path = path.as_ref();
+        let cannot_write = BackupError::file("write", path);
+        let pending = PendingFile::create(path).map_err(&cannot_write)?;
+        let mut file = &pending.file;
+        while self.write(&mut file)?.is_none() {
+            file.set_len(0).and_then(|()| file.rewind()).map_err(&cannot_write)?;
+        }
+        let backup = Backup::open(&pending.path)?;
+        if header_of(path).is_some_and(|old| machine_id::tags_conflict(old.contents, backup.summary.contents))
+        {
+            let reason = "it holds a backup of a state machine other than this group's: name another file";
+            return Err(cannot_write(io::Error::other(reason)));
+        }
+        check(&backup)?;
+        pending.commit().map_err(&cannot_write)?;
+        Ok(backup.info())
+    }
+
+    /// Streams the backup to `out`, for example to compress or upload it. Verifies its checksum on the way, and flushes `out`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the transfer or `out` fails. A writer that blocks for 10 seconds can cause [`BackupError::Interrupted`]. After any
+    /// error, discard what was written.
+    pub fn write_to(mut self, mut out: impl Write) -> Result<BackupInfo, BackupError> {
+        let summary = self.write(&mut out)?.ok_or(BackupError::Interrupted)?;
+        out.flush().map_err(BackupError::io("write the backup"))?;
+        Ok(BackupInfo::of(summary))
+    }
+
+    /// Returns `None` if the member has moved on to a later snapshot.
+    fn write(&mut self, out: &mut dyn Write) -> Result<Option<Summary>, BackupError> {
+        let progress = &mut *self.progress;
+        match &self.state {
+            State::Remote { socket, group, oldest } => {
+                stream_state(socket, group, self.member.into(), *oldest, out, |at| {
+                    progress(at.bytes, at.total_bytes)
+                })
+                .map_err(BackupError::Transfer)
+            }
+            State::Replayed { snapshot, .. } => {
+                encode(snapshot, out, progress).map(Some).map_err(BackupError::io("write the backup"))
+            }
+        }
+    }
+}
+
+impl fmt::Debug for BackupSource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("BackupSource").field("id", &self.member).finish_non_exhaustive()
+    }
+}
+
+/// Asks the members for their addresses, because the configuration may be outdated.
+fn discover(config: &ClusterConfig) -> Result<Group, BackupError> {
+    let mut members = Membership::connect(config).map_err(BackupError::io("connect to the group"))?;
+    members.list_within(DISCOVERY_TIMEOUT).map_err(BackupError::io("query the replicas"))?;
+    Ok(members.group().clone())
+}
+
+fn statuses(group: &Group) -> Result<Vec<Option<NodeStatus>>, BackupError> {
+    let statuses = StatusClient::open(group.clone()).and_then(|client| client.statuses(ANSWER_TIMEOUT));
+    statuses.map_err(BackupError::io("query the replicas"))
+}
+
+fn encode(
+    snapshot: &Snapshot,
+    out: &mut dyn Write,
+    progress: &mut dyn FnMut(u64, u64),
+) -> io::Result<Summary> {
+    let (measured, mut bytes) = (snapshot.measure(|| Ok(()))?, Measured::HEADER_BYTES as u64);
+    out.write_all(measured.header())?;
+    snapshot.encode_body(Some(&measured), |part| {
+        bytes += part.len() as u64;
+        out.write_all(part).map(|()| progress(bytes, measured.total_bytes))
+    })?;
+    Summary::parse(measured.header(), measured.total_bytes).map_err(io::Error::other)
+}
+
+fn header_of(path: &Path) -> Option<Summary> {
+    let (mut file, mut header) = (File::open(path).ok()?, [0; Measured::HEADER_BYTES]);
+    file.read_exact(&mut header).ok()?;
+    Summary::parse(&header, file.metadata().ok()?.len()).ok()
+}

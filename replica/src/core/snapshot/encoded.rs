@@ -1,0 +1,144 @@
+//! Reads an encoded snapshot part by part, without a state machine.
+
+use std::fs::File;
+use std::io::{self, Read};
+use std::os::unix::fs::FileExt;
+
+use zerocopy::{FromBytes, FromZeros, IntoBytes};
+
+use super::{CHECKED_FROM, Checksum, ELECTED, Header, MAGIC, PART_BYTES, PLACED, SnapshotError, VotersRow};
+use crate::wire::place::Places;
+use crate::wire::voters::Electorate;
+
+/// Splits the next bytes of a reader into parts of [`PART_BYTES`]. An error ends the sequence, and [`Self::finish`] returns it.
+pub(crate) struct ReadParts<R> {
+    reader: R,
+    remaining: u64,
+    result: io::Result<()>,
+}
+
+impl<R: Read> ReadParts<R> {
+    pub fn new(reader: R, total_bytes: u64) -> Self {
+        Self { reader, remaining: total_bytes, result: Ok(()) }
+    }
+
+    pub fn finish(self) -> io::Result<()> {
+        self.result
+    }
+
+    pub fn drain(mut self, mut take: impl FnMut(&[u8])) -> io::Result<()> {
+        self.by_ref().for_each(|part| take(&part));
+        self.finish()
+    }
+}
+
+impl<R: Read> Iterator for ReadParts<R> {
+    type Item = Vec<u8>;
+
+    fn next(&mut self) -> Option<Vec<u8>> {
+        if self.remaining == 0 || self.result.is_err() {
+            return None;
+        }
+        let mut part = vec![0; self.remaining.min(PART_BYTES as u64) as usize];
+        self.remaining -= part.len() as u64;
+        self.result = self.reader.read_exact(&mut part);
+        self.result.is_ok().then_some(part)
+    }
+}
+
+/// What the header of a snapshot says.
+#[derive(Copy, Clone, Debug)]
+pub(crate) struct Summary {
+    pub op: u64,
+    pub clock_ms: u64,
+    pub image_version: u32,
+    pub checksum: u64,
+    /// The state's digest, or the machine's tag.
+    pub contents: u64,
+    pub total_bytes: u64,
+}
+
+impl Summary {
+    /// Parses the start of a snapshot of `total_bytes`.
+    pub fn parse(start: &[u8], total_bytes: u64) -> Result<Self, SnapshotError> {
+        if !start.starts_with(&MAGIC) {
+            return Err(SnapshotError::Magic);
+        }
+        let (header, _) = Header::read_from_prefix(start).map_err(|_| SnapshotError::Truncated("header"))?;
+        Ok(Self {
+            op: header.op.get(),
+            clock_ms: header.clock_ms.get(),
+            image_version: header.image_version.get(),
+            checksum: header.checksum.get(),
+            contents: header.contents.get(),
+            total_bytes,
+        })
+    }
+}
+
+/// Verifies the checksum of a snapshot that passes by in parts of [`PART_BYTES`].
+pub(crate) struct Checker {
+    total_bytes: u64,
+    summary: Option<Result<Summary, SnapshotError>>,
+    checksum: Checksum,
+}
+
+impl Checker {
+    pub fn new(total_bytes: u64) -> Self {
+        let checksum = Checksum::of_length(total_bytes.saturating_sub(CHECKED_FROM as u64));
+        Self { total_bytes, summary: None, checksum }
+    }
+
+    pub fn add(&mut self, mut part: &[u8]) {
+        if self.summary.is_none() {
+            self.summary = Some(Summary::parse(part, self.total_bytes));
+            part = part.get(CHECKED_FROM..).unwrap_or_default();
+        }
+        self.checksum.add(part);
+    }
+
+    pub fn finish(&self) -> Result<Summary, SnapshotError> {
+        let summary = self.summary.clone().ok_or(SnapshotError::Truncated("header"))??;
+        if self.checksum.value() == Some(summary.checksum) {
+            Ok(summary)
+        } else {
+            Err(SnapshotError::Checksum)
+        }
+    }
+}
+
+/// Copies a valid snapshot without the voters and member addresses with which it ends. `open` returns a reader at its start.
+pub(crate) fn copy_without_membership<R: Read>(
+    open: impl Fn() -> R,
+    total_bytes: u64,
+    (voters, places): &(Option<Electorate>, Places),
+    mut take: impl FnMut(&[u8]),
+) -> io::Result<()> {
+    let kept = total_bytes - (voters.map_or(0, |_| size_of::<VotersRow>()) + places.bytes().len()) as u64;
+    let mut checker = Checker::new(kept);
+    ReadParts::new(open(), kept).drain(|part| checker.add(part))?;
+    let (mut reader, mut header) = (open(), Header::new_zeroed());
+    reader.read_exact(header.as_mut_bytes())?;
+    header.format = (header.format.get() & !(ELECTED | PLACED)).into();
+    header.checksum = checker.checksum.chain.value().into();
+    take(header.as_bytes());
+    ReadParts::new(reader, kept - size_of::<Header>() as u64).drain(take)
+}
+
+/// Reads a file from its start, without moving the file's cursor.
+pub(crate) fn from_start(file: &File) -> impl Read {
+    struct Reader<'a>(&'a File, u64);
+    impl Read for Reader<'_> {
+        fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+            self.0.read_at(buffer, self.1).inspect(|bytes| self.1 += *bytes as u64)
+        }
+    }
+    Reader(file, 0)
+}
+
+/// Verifies the checksum of a snapshot file.
+pub(crate) fn check(file: &File, total_bytes: u64) -> io::Result<Result<Summary, SnapshotError>> {
+    let mut checker = Checker::new(total_bytes);
+    ReadParts::new(from_start(file), total_bytes).drain(|part| checker.add(part))?;
+    Ok(checker.finish())
+}

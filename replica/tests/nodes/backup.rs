@@ -1,0 +1,327 @@
+//! Backup, restore and disaster recovery, through the documented API alone.
+
+use std::fs;
+use std::io::{self, Read};
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use electrode_replica::{
+    At, Backup, BackupError, BackupSource, Builder, Durability, Group, Halt, Image, LogState, Membership,
+    Node, OpenError, RawNode, RecoveryError, RestoreError, Role, StateMachine, StorageError, Typed,
+};
+
+use super::{PATIENCE, Visits, wait_until};
+
+/// A raw machine with a name. It appends every command, and accepts any image.
+#[derive(Debug)]
+struct Tape(&'static str, Vec<u8>);
+
+fn tape() -> Tape {
+    Tape("tape", Vec::new())
+}
+
+impl StateMachine for Tape {
+    fn apply(&mut self, command: &[u8], _: At, _: &mut Vec<u8>) -> Result<(), Halt> {
+        self.1.extend_from_slice(command);
+        Ok(())
+    }
+
+    fn read(&self, _: &[u8], answer: &mut Vec<u8>) {
+        answer.extend_from_slice(&self.1);
+    }
+
+    fn image(&self) -> Image {
+        let bytes = self.1.clone();
+        Image::new(7, move |out| out.write_all(&bytes))
+    }
+
+    fn restore(&mut self, _: u32, image: &mut dyn Read) -> Result<(), RestoreError> {
+        Ok(image.read_to_end(&mut self.1).map(drop)?)
+    }
+
+    fn machine_id(&self) -> String {
+        self.0.into()
+    }
+}
+
+/// A group and a directory for its files.
+struct Site {
+    group: Group,
+    root: tempfile::TempDir,
+}
+
+impl Site {
+    fn new(members: u8, durability: Durability) -> Self {
+        let mut group = Group::loopback(members).unwrap();
+        group.durability = durability;
+        Self { group, root: tempfile::tempdir().unwrap() }
+    }
+
+    fn path(&self, name: impl ToString) -> PathBuf {
+        self.root.path().join(name.to_string())
+    }
+
+    fn app(&self, id: u8) -> Builder<Node<Visits>> {
+        Node::builder(self.group.clone(), id).data_dir(self.path(id)).timeout(PATIENCE)
+    }
+
+    fn raw(&self, id: u8) -> Builder<RawNode> {
+        RawNode::builder(self.group.clone(), id, tape).data_dir(self.path(id)).timeout(PATIENCE)
+    }
+
+    fn source(&self) -> BackupSource {
+        eventually(|| BackupSource::group(&self.group))
+    }
+
+    fn wipe(&self, id: u8) {
+        fs::remove_dir_all(self.path(id)).unwrap();
+    }
+}
+
+pub fn eventually<T, E: std::fmt::Debug>(mut attempt: impl FnMut() -> Result<T, E>) -> T {
+    let started = Instant::now();
+    loop {
+        match attempt() {
+            Ok(value) => return value,
+            Err(error) => assert!(started.elapsed() < PATIENCE, "{error:?}"),
+        }
+        std::thread::sleep(Duration::from_millis(10));
+    }
+}
+
+fn visit(node: &Node<Visits>) -> u64 {
+    node.write("home".into()).wait().unwrap()
+}
+
+fn wait_for_visits(node: &Node<Visits>, visits: u64) {
+    eventually(|| match node.read_local("home".into()).wait() {
+        Ok(seen) if seen == visits => Ok(()),
+        other => Err((other, node.status())),
+    });
+}
+
+/// Backups after one and after two visits.
+fn two_backups() -> (Site, [PathBuf; 2]) {
+    let site = Site::new(1, Durability::Memory);
+    let (node, files) =
+        (site.app(0).bootstrap(true).start().unwrap(), ["one", "two"].map(|name| site.path(name)));
+    for file in &files {
+        visit(&node);
+        site.source().save(file).unwrap();
+    }
+    (site, files)
+}
+
+fn refusal<N: From<RawNode> + std::fmt::Debug>(builder: Builder<N>) -> BackupError {
+    match builder.start() {
+        Err(OpenError::Restore(error)) => error,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn a_restored_group_keeps_sessions_and_drops_the_old_membership() {
+    let old = Site::new(3, Durability::Memory);
+    let (nodes, file) =
+        ([0, 1, 2].map(|id| old.app(id).bootstrap(true).start().unwrap()), old.path("backup"));
+    let ticket = nodes[0].session().wait().unwrap();
+    assert_eq!(nodes[0].write_as(ticket, "home".into()).wait(), Ok(1));
+    let mut members = Membership::connect(&old.group).unwrap().timeout(PATIENCE);
+    members.upgrade().unwrap();
+    eventually(|| members.forget(2));
+    let info = eventually(|| nodes[1].admin().backup()).save(&file).unwrap();
+    drop(nodes);
+
+    for (size, durability) in [(1, Durability::Process), (5, Durability::Disk)] {
+        let new = Site::new(size, durability);
+        for is_first in [true, false] {
+            let builder = |id| if is_first { new.app(id).restore(&file) } else { new.app(id) };
+            let nodes: Vec<_> = (0..size).map(|id| builder(id).start().unwrap()).collect();
+            assert_eq!(
+                nodes[0].write_as(ticket, "home".into()).wait(),
+                Ok(1),
+                "a retry is not applied again"
+            );
+            let visits = if is_first { 2 } else { 3 };
+            assert_eq!(visit(&nodes[0]), visits);
+            nodes.iter().for_each(|node| wait_for_visits(node, visits));
+            wait_until(&nodes[0], "op numbers continue", |status| status.applied > info.op);
+            let members = Membership::connect(&new.group).unwrap().list().unwrap();
+            let voters = members.iter().filter(|member| member.votes && !member.removed);
+            assert_eq!(voters.map(|member| member.address).collect::<Vec<_>>(), new.group.replicas);
+        }
+    }
+}
+
+#[test]
+fn learners_replacements_and_restarted_members_need_no_backup() {
+    let (_old, [file, _]) = two_backups();
+    let mut new = Site::new(4, Durability::Memory);
+    new.group.observers = 1;
+    let learner = new.app(3).bootstrap(true).start().unwrap();
+    let [first, second, third] = [0, 1, 2].map(|id| new.app(id).restore(&file).start().unwrap());
+    assert_eq!(second.read("home".into()).wait(), Ok(1));
+    wait_for_visits(&learner, 1);
+    assert_eq!(visit(&first), 2);
+    [&first, &second, &third].into_iter().for_each(|node| wait_for_visits(node, 2));
+    drop(first);
+    let restarted = new.app(0).start().unwrap();
+    wait_for_visits(&restarted, 2);
+    drop(second);
+    new.wipe(1);
+    let replacement = new.app(1).replaces_lost(true).start().unwrap();
+    wait_for_visits(&replacement, 2);
+    assert_eq!(visit(&replacement), 3);
+}
+
+#[test]
+fn a_voter_with_another_backup_or_none_is_rejected_until_it_is_corrected() {
+    let (_old, [other, file]) = two_backups();
+    for (odd, has_backup) in [(0, false), (0, true), (2, false), (2, true)] {
+        let new = Site::new(3, Durability::Disk);
+        let good = [1, 2 - odd].map(|id| new.app(id).restore(&file).start().unwrap());
+        let bad = if has_backup { new.app(odd).restore(&other) } else { new.app(odd).bootstrap(true) };
+        let bad = bad.start().unwrap();
+        wait_until(&bad, "the rejection", |status| status.stopped.is_some());
+        let error = bad.join().wait().unwrap_err().to_string();
+        assert!(error.contains("the same backup"), "{error}");
+        assert!(good.iter().all(|node| node.status().role == Role::Forming));
+        if has_backup {
+            assert!(matches!(refusal(new.app(odd).restore(&file)), BackupError::NotEmpty(_)));
+            new.wipe(odd);
+        }
+        assert_eq!(visit(&new.app(odd).restore(&file).start().unwrap()), 3);
+    }
+}
+
+#[test]
+fn a_restore_can_be_repeated_only_until_the_member_has_joined() {
+    let (_old, [file, _]) = two_backups();
+    for durability in [Durability::Memory, Durability::Process, Durability::Disk] {
+        let new = Site::new(2, durability);
+        drop(new.app(0).restore(&file).start().unwrap());
+        assert!(matches!(refusal(new.app(0).bootstrap(true)), BackupError::Unfinished(_)));
+        let nodes = [0, 1].map(|id| new.app(id).restore(&file).start().unwrap());
+        assert_eq!(visit(&nodes[0]), 2);
+        drop(nodes);
+        let state = || fs::read(new.path("0/replica.json")).unwrap();
+        let before = state();
+        assert!(matches!(refusal(new.app(0).restore(&file)), BackupError::NotEmpty(_)));
+        assert_eq!(state(), before);
+        if durability != Durability::Memory {
+            assert_eq!(visit(&[0, 1].map(|id| new.app(id).start().unwrap())[0]), 3);
+        }
+    }
+}
+
+#[test]
+fn a_corrupt_or_foreign_backup_starts_nothing() {
+    let (_old, [file, bad]) = two_backups();
+    let (new, good) = (Site::new(1, Durability::Disk), fs::read(&file).unwrap());
+    for at in 0..good.len() {
+        fs::write(&bad, &good[..at]).unwrap();
+        assert!(matches!(refusal(new.app(0).restore(&bad)), BackupError::Corrupt(_)), "{at}");
+        fs::write(&bad, [&good[..at], &[good[at] ^ 4], &good[at + 1..]].concat()).unwrap();
+        assert!(Backup::open(&bad).and_then(|backup| backup.load(Typed(Visits::default()))).is_err(), "{at}");
+    }
+    assert!(matches!(refusal(new.app(0).restore(new.path("missing"))), BackupError::Io { .. }));
+    assert!(matches!(refusal(new.app(0).restore(&file).replaces_lost(true)), BackupError::Replacement));
+    assert!(!new.path(0).exists());
+    assert!(matches!(refusal(new.raw(0).restore(&file)), BackupError::WrongMachine { .. }));
+    assert!(matches!(refusal(new.raw(0)), BackupError::Unfinished(_)), "it must not serve an empty state");
+    assert_eq!(visit(&new.app(0).restore(&file).start().unwrap()), 2);
+}
+
+#[test]
+fn a_raw_machine_is_backed_up_from_a_group_and_from_its_directory() {
+    let old = Site::new(1, Durability::Disk);
+    let (node, file) = (old.raw(0).bootstrap(true).start().unwrap(), old.path("backup"));
+    let data: Vec<u8> = (0..50_001_u32).flat_map(u32::to_le_bytes).collect();
+    node.write(data.clone()).wait().unwrap();
+    let info = old.source().write_to(fs::File::create(&file).unwrap()).unwrap();
+    let backup = Backup::open(&file).unwrap();
+    assert_eq!((backup.info(), info.version), (info, 7));
+    assert!(backup.load(tape()).unwrap().1 == data);
+    assert!(matches!(backup.load(Tape("other", Vec::new())), Err(BackupError::WrongMachine { .. })));
+    assert!(matches!(backup.load(Typed(Visits::default())), Err(BackupError::WrongMachine { .. })));
+
+    let new = Site::new(3, Durability::Disk);
+    let nodes = [0, 1].map(|id| new.raw(id).restore(&file).without_missing(true).start().unwrap());
+    nodes[1].write(b"end".to_vec()).wait().unwrap();
+    let offline = |machine| BackupSource::data_dir(&new.group, 1, new.path(1), None, machine);
+    assert!(matches!(offline(tape()), Err(BackupError::Storage(StorageError::Locked { .. }))));
+    drop(nodes);
+    let foreign = offline(Tape("other", Vec::new()));
+    assert!(matches!(foreign, Err(BackupError::Storage(StorageError::WrongMachine { .. }))));
+    offline(tape()).unwrap().save_checked(&file, |backup| backup.load(tape())).unwrap();
+
+    let last = RawNode::builder(Group::loopback(1).unwrap(), 0, tape)
+        .restore(&file)
+        .timeout(PATIENCE)
+        .start()
+        .unwrap();
+    assert!(last.read(vec![0]).wait().unwrap() == [&data[..], b"end"].concat());
+}
+
+#[test]
+fn a_failed_backup_leaves_the_previous_one() {
+    let (old, [of_app, _]) = two_backups();
+    let (site, file) = (Site::new(1, Durability::Memory), old.path("tape"));
+    let node = site.raw(0).bootstrap(true).start().unwrap();
+    node.write(vec![1]).wait().unwrap();
+    let info = site.source().save(&file).unwrap();
+    node.write(vec![2]).wait().unwrap();
+    assert!(site.source().save_checked(&file, |backup| backup.load(Typed(Visits::default()))).is_err());
+    assert_eq!(Backup::open(&file).unwrap().info(), info);
+    assert!(!old.path("tape.part").exists());
+    assert!(site.source().save(&of_app).unwrap_err().to_string().contains("a state machine other than"));
+    assert!(matches!(site.source().write_to(&mut [0; 10][..]), Err(BackupError::Transfer(_))));
+}
+
+#[test]
+fn a_restart_of_the_donor_interrupts_a_stream_but_not_a_save() {
+    for is_stream in [true, false] {
+        let site = Site::new(1, Durability::Disk);
+        let node = site.raw(0).bootstrap(true).start().unwrap();
+        node.write(vec![1; 300_000]).wait().unwrap();
+        let (mut nodes, mut restart) = (vec![node], Some(site.raw(0)));
+        let source = site.source().progress(move |bytes, _| {
+            if let Some(builder) = restart.take_if(|_| bytes > 70_000) {
+                nodes.clear();
+                nodes.push(builder.start().unwrap());
+                nodes[0].write(vec![2]).wait().unwrap();
+            }
+        });
+        if is_stream {
+            assert!(matches!(source.write_to(io::sink()), Err(BackupError::Interrupted)));
+        } else {
+            source.save(site.path("backup")).unwrap();
+            assert_eq!(Backup::open(site.path("backup")).unwrap().load(tape()).unwrap().1.len(), 300_001);
+        }
+    }
+}
+
+#[test]
+fn the_last_survivor_supplies_a_backup_and_resumes_the_group() {
+    let (_old, [file, _]) = two_backups();
+    let site = Site::new(3, Durability::Disk);
+    let [first, second, survivor] = [0, 1, 2].map(|id| site.app(id).restore(&file).start().unwrap());
+    let ticket = first.session().wait().unwrap();
+    assert_eq!(first.write_as(ticket, "home".into()).wait(), Ok(2));
+    wait_for_visits(&survivor, 2);
+    drop((first, second));
+    (0..2).for_each(|id| site.wipe(id));
+
+    assert!(matches!(BackupSource::group(&site.group), Err(BackupError::NoLeader)));
+    eventually(|| BackupSource::member(&site.group, 2)).save(&file).unwrap();
+    assert_eq!(Backup::open(&file).unwrap().load(Typed(Visits::default())).unwrap().0.0["home"], 2);
+
+    drop(survivor);
+    let nodes = [0, 1, 2].map(|id| site.app(id).replaces_lost(id < 2).start().unwrap());
+    let mut members = Membership::connect(&site.group).unwrap().timeout(PATIENCE);
+    let recovery = eventually::<_, RecoveryError>(|| members.recover(false)).unwrap();
+    assert_eq!((recovery.source.0, recovery.logs[0].unwrap().state), (2, LogState::Incomplete));
+    assert_eq!(nodes[0].write_as(ticket, "home".into()).wait(), Ok(2));
+    assert_eq!(nodes[1].write_as(ticket.next(), "home".into()).wait(), Ok(3));
+    nodes.iter().for_each(|node| wait_for_visits(node, 3));
+}
