@@ -97,6 +97,7 @@ plants! {
     W1, "W1", "unit test only: an ordered write is admitted before its predecessor";
     W2, "W2", "unit test only: a fenced write is admitted in any view";
     W3, "W2", "unit test only: a write is reported as fenced before the new view has applied an op";
+    R1, "D14", "unit test only: a restored member admits an initial voter that lacks the backup";
 }
 
 impl Plant {
@@ -110,9 +111,9 @@ impl Plant {
         matches!(self, Self::J1 | Self::J2)
     }
 
-    /// Whether it affects only a [`Writer`](crate::Writer). The simulator's clients use none, so unit tests catch it.
-    pub fn needs_writer(self) -> bool {
-        matches!(self, Self::W1 | Self::W2 | Self::W3)
+    /// Whether it concerns writers or backups, which the simulator does not use.
+    pub fn needs_unit_test(self) -> bool {
+        matches!(self, Self::W1 | Self::W2 | Self::W3 | Self::R1)
     }
 
     /// Whether it is in the model of the kernel's side or in how that outlives its process, and not in what ships:
@@ -183,7 +184,7 @@ mod tests {
             let one = Plants::from(*plant);
             assert_eq!(Plant::ALL.iter().filter(|p| one.has(**p)).collect::<Vec<_>>(), [plant]);
         }
-        assert_eq!(Plant::ALL.len(), 60);
+        assert_eq!(Plant::ALL.len(), 61);
         assert!("A10".parse::<Plant>().is_err());
     }
 }

@@ -243,7 +243,7 @@ impl<M: StateMachine> Replica<M> {
         Ok(())
     }
 
-    fn replace_service(&mut self, op: OpNumber, service: Service<M>) {
+    pub(super) fn replace_service(&mut self, op: OpNumber, service: Service<M>) {
         (self.diverged, self.bad_snapshots) = (None, 0);
         self.state.restore(op);
         self.executor.replace(&self.ctx, &self.state, service);
