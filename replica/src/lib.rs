@@ -12,7 +12,7 @@
 //! | [`WriteError`], [`Reason`] | the outcome and cause of a failed request |
 //! | [`Membership`] | membership changes and disaster recovery |
 //! | [`StateMachine`], [`RawNode`], [`RawClient`] | the byte-level interface, for your own encoding |
-//! | [`testing`] | check determinism and cache invalidation |
+//! | [`testing`] | check determinism and cache invalidation; simulate a cluster with faults |
 
 mod app;
 #[doc(hidden)]
@@ -28,6 +28,9 @@ mod machine_id;
 pub mod node;
 mod packed;
 mod plain;
+#[cfg(feature = "simulation")]
+#[doc(hidden)]
+pub mod simulate;
 #[doc(hidden)]
 pub mod storage;
 #[cfg(test)]

@@ -1,4 +1,15 @@
 //! Test helpers for an [`App`].
+//!
+//! With the Cargo feature `simulation`, `Simulation` also runs an `App` or a [`StateMachine`] in a cluster with faults.
+
+#[cfg(feature = "simulation")]
+mod simulation;
+
+#[cfg(feature = "simulation")]
+pub use {
+    fastrand::Rng,
+    simulation::{Request, Simulation},
+};
 
 use std::time::Duration;
 

@@ -10,12 +10,11 @@ use std::time::{Duration, Instant};
 use clap::ValueEnum;
 use indicatif::{ProgressBar, ProgressStyle};
 
-use super::bytecode::Programs;
-use super::check::Coverage;
-use super::panics::panic_message;
-use super::run::{Outcome, Setting, run_seed};
+use super::seeds::run_seed;
 use crate::cli::{EXIT_DONE, EXIT_FAILED, EXIT_USAGE, SimulateArgs};
 use electrode_replica::core::plant::{Plant, UnknownPlant};
+use electrode_replica::simulate::panics::panic_message;
+use electrode_replica::simulate::{Coverage, Outcome, PLANT_HINT, Programs, Setting};
 
 /// Lines of the trace that are shown with a violation.
 const LINES: usize = 60;
@@ -53,7 +52,7 @@ pub fn simulate(args: &SimulateArgs) -> Result<u8, SimulateError> {
         Some(name) => match name.parse::<Plant>() {
             Ok(plant) => setting.plants = plant.into(),
             Err(error) => {
-                eprintln!("error: {error}; {}", super::PLANT_HINT);
+                eprintln!("error: {error}; {PLANT_HINT}");
                 return Ok(EXIT_USAGE);
             }
         },

@@ -10,8 +10,8 @@
 use fastrand::Rng;
 
 use super::check::ttl::{LOCK_KEY, TTL_MS};
-use super::weather::{MS, Weather};
 use crate::store::{Command, Expiry, SetCondition, SetOptions};
+use electrode_replica::simulate::weather::{MS, Weather};
 
 /// Holds the permanent keys, the lock and a window of requests, so only expiring keys can fill the store.
 pub(super) const STATE_BYTES_MAX: u64 = 6000;

@@ -5,12 +5,12 @@
 use electrode_testkit::by_tier;
 use fastrand::Rng;
 
+use super::Setting;
 use super::command::run_seeds;
-use super::links::LinkState;
-use super::run::{Setting, run_in, run_seed};
-use super::weather::{LinkModel, MS, Weather};
+use super::seeds::{run_in, run_seed};
 use electrode_replica::core::plant::Plant;
 use electrode_replica::node::config::Durability;
+use electrode_replica::simulate::weather::{LinkModel, MS, Weather};
 
 /// Seeds that are clean in every run of the tests.
 fn clean_seeds() -> u64 {
@@ -99,15 +99,6 @@ fn groups_with_torn_logs_resume_unattended() {
 }
 
 #[test]
-fn a_link_paces_a_burst_and_drops_its_tail() {
-    let model = LinkModel { latency_ns: 15 * MS, bytes_per_second: 1_000_000, queue_bytes: 2000 };
-    let mut links = vec![LinkState::default(); 4];
-    let delays = [(1, 0), (1, 0), (1, 0), (2, 0), (1, MS), (1, 50 * MS)]
-        .map(|(link, now): (usize, _)| links[link].enqueue(model, 1000, now).map(|delay| delay / MS));
-    assert_eq!(delays, [Some(16), Some(17), None, Some(16), Some(17), Some(16)]);
-}
-
-#[test]
 fn groups_make_progress_on_slow_links_with_short_queues() {
     let mut dropped = 0;
     for seed in 0..by_tier(8, 200) {
@@ -129,7 +120,7 @@ fn planted_bugs_are_noticed() {
         let recorded = RECORDED_SEEDS.iter().find(|(recorded, ..)| recorded == plant);
         let (_, seed, first) = recorded.unwrap_or_else(|| panic!("{plant} is missing from RECORDED_SEEDS"));
         let mut schedules = (*first..first + by_tier(PLANT_SCHEDULES, 0))
-            .map(|schedule| super::run::run_schedule(*seed, schedule, &setting));
+            .map(|schedule| super::seeds::run_schedule(*seed, schedule, &setting));
         if let Some(skipped) = schedules.position(|outcome| outcome.violation.is_some()) {
             println!("{plant}: seed {seed}, schedule {}", first + skipped as u64);
             continue;

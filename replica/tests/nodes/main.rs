@@ -15,6 +15,8 @@ mod privileged;
 mod readme;
 mod releases;
 mod requests;
+#[cfg(feature = "simulation")]
+mod simulation;
 mod snapshots;
 mod unknown_fields;
 

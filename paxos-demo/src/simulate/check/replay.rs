@@ -2,18 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::{Checked, Committed, Violation};
-
-/// An answered request.
-#[derive(Clone, Debug)]
-pub(in super::super) struct Answer {
-    pub client: u64,
-    pub request: u64,
-    pub command: Vec<u8>,
-    pub result: Vec<u8>,
-    /// An op that had been answered, or read, when this was asked: it can only come after it.
-    pub after: usize,
-}
+use electrode_replica::simulate::workload::Answer;
+use electrode_replica::simulate::{Checked, Committed, Violation};
 
 /// What a key held from this op on.
 type Since = (usize, Option<Vec<u8>>);

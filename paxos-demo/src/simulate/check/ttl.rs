@@ -4,9 +4,9 @@
 
 use std::ops::Range;
 
-use super::{Checked, Committed, Violation};
-use crate::simulate::weather::MS;
 use crate::store::Command;
+use electrode_replica::simulate::weather::MS;
+use electrode_replica::simulate::{Checked, Committed, Violation};
 
 /// The key of the lock.
 pub(in super::super) const LOCK_KEY: &[u8] = b"lock";

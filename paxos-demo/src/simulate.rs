@@ -1,0 +1,23 @@
+//! Runs the store in the deterministic simulator of `electrode-replica` (`replica/src/simulate/`).
+//!
+//! This module has what is specific to the store: its workload, the checks of its responses, and `paxos-demo simulate`.
+
+mod check;
+mod command;
+mod expiry;
+pub mod linearize;
+mod scenario;
+mod seeds;
+#[cfg(test)]
+mod tests;
+mod workload;
+
+pub use command::{SimulateError, simulate};
+pub use electrode_replica::simulate::{Coverage, Outcome, Programs, Setting, Violation};
+pub use seeds::run_seed;
+
+/// Scripted scenarios, one for each known defect (`tests/scripts/`).
+pub mod story {
+    pub use super::scenario::Story;
+    pub use electrode_replica::simulate::story::{Spoiled, StoryError, Told};
+}

@@ -1,0 +1,69 @@
+//! Runs a seed with the store's workload.
+
+use fastrand::Rng;
+
+use super::expiry::is_expiry_seed;
+use super::workload::StoreWorkload;
+use electrode_replica::simulate::weather::Weather;
+use electrode_replica::simulate::{self, Outcome, Programs, Setting, Violation};
+
+/// Runs one seed.
+pub fn run_seed(seed: u64, setting: &Setting) -> Outcome {
+    match setting.programs {
+        Programs::Compare => compare(seed, setting),
+        _ => run_once(seed, setting),
+    }
+}
+
+/// Runs one seed with one kind of programs.
+fn run_once(seed: u64, setting: &Setting) -> Outcome {
+    let mut rng = Rng::with_seed(seed);
+    let weather = Weather::draw(&mut rng, setting.replicas, setting.durability);
+    run_in(Weather { expiry: is_expiry_seed(seed), ..weather }, rng, seed, setting)
+}
+
+/// Runs a seed's settings with another random schedule. Schedule 0 is the seed's own.
+#[cfg(test)]
+pub(super) fn run_schedule(seed: u64, schedule: u64, setting: &Setting) -> Outcome {
+    let mut rng = Rng::with_seed(seed);
+    let weather = Weather::draw(&mut rng, setting.replicas, setting.durability);
+    let rng = Rng::with_seed(rng.get_seed() ^ schedule);
+    run_in(Weather { expiry: is_expiry_seed(seed), ..weather }, rng, seed, setting)
+}
+
+/// Runs a seed with the caller's fault profile.
+pub(super) fn run_in(mut weather: Weather, rng: Rng, seed: u64, setting: &Setting) -> Outcome {
+    let workload = Box::new(StoreWorkload::new(seed, &mut weather));
+    simulate::run_in(weather, rng, seed, setting, workload)
+}
+
+/// Runs a seed both ways. The outcome is the bytecode's; a difference is a violation unless a rule was broken in
+/// both.
+fn compare(seed: u64, setting: &Setting) -> Outcome {
+    let run = |programs, trace| run_once(seed, &Setting { programs, trace, ..*setting });
+    let (model, mut bytecode) = (run(Programs::Whole, setting.trace), run(Programs::Bytecode, setting.trace));
+    if is_same(&model, &bytecode) {
+        return bytecode;
+    }
+    let lines = if setting.trace {
+        (model.lines, bytecode.lines.clone())
+    } else {
+        (run(Programs::Whole, true).lines, run(Programs::Bytecode, true).lines)
+    };
+    let what = first_difference(&lines.0, &lines.1);
+    bytecode.violation = Some(Violation::new("differs", 0, what));
+    bytecode
+}
+
+/// The trace has all events, frames, verdicts, counters and memory; the rest is what it comes to.
+fn is_same(one: &Outcome, other: &Outcome) -> bool {
+    let key = |of: &Outcome| (of.trace_hash, of.events, of.ops, of.answers, of.virtual_ns, of.coverage);
+    key(one) == key(other) && one.verdicts == other.verdicts && one.violation == other.violation
+}
+
+/// The first line in which two traces differ.
+fn first_difference(model: &[String], bytecode: &[String]) -> String {
+    let same = model.iter().zip(bytecode).take_while(|(one, other)| one == other).count();
+    let line = |lines: &[String]| lines.get(same).cloned().unwrap_or_else(|| "nothing more".into());
+    format!("line {}:\n     model: {}\n  bytecode: {}", same + 1, line(model), line(bytecode))
+}

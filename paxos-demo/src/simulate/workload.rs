@@ -1,0 +1,151 @@
+//! The store's workload: generates requests, checks the responses, and schedules idle periods.
+
+use std::collections::BTreeMap;
+
+use super::check::replay::Replay;
+use super::check::ttl::{LOCK_KEY, TtlChecker, expiring_key};
+use super::expiry::{ExpiryWorkload, STATE_BYTES_MAX};
+use crate::store::{COMMAND_HEADER_BYTES, Command, KvStore, Outcome, Strings, Watched};
+use electrode_replica::client::session::{Commands, RequestError};
+use electrode_replica::simulate::weather::{MS, Weather};
+use electrode_replica::simulate::workload::{Answer, Context, Workload};
+use electrode_replica::simulate::{Checked, Committed, Violation};
+use electrode_replica::{Maker, StateMachine, Verb};
+
+/// How long the leader stalls at the end of an idle period.
+const STALL_NS: u64 = 40 * MS;
+
+/// Watches the number, or changes it if it is what it was when that began.
+fn encode_watching(change: &Command<'_>, turn: Option<u64>, out: &mut Vec<u8>) {
+    let key = &b"n"[..];
+    let encoded = match turn {
+        None => Command::Watch { keys: Strings::new(&[key]) }.encode(out),
+        Some(turn) => {
+            let (mut watched, mut bytes) = (Watched::default(), Vec::new());
+            watched.add(&[key], turn);
+            change.encode(&mut bytes).expect("a short key");
+            let commands = [&bytes[..]];
+            Command::IfUnchanged { watched: &watched.bytes(), commands: Strings::new(&commands) }.encode(out)
+        }
+    };
+    encoded.expect("a short key");
+}
+
+#[derive(Default)]
+struct Client {
+    /// When the request was first sent.
+    sent_at: u64,
+    /// Since when it watches the number.
+    turn: Option<u64>,
+}
+
+#[derive(Default)]
+pub(super) struct StoreWorkload {
+    clients: BTreeMap<usize, Client>,
+    value_bytes_max: usize,
+    watches: bool,
+    replay: Replay,
+    expiry: Option<ExpiryWorkload>,
+    ttl: TtlChecker,
+}
+
+impl StoreWorkload {
+    /// The expiry workload also changes the fault profile.
+    pub(super) fn new(seed: u64, weather: &mut Weather) -> Self {
+        let expiry = weather.expiry.then(|| ExpiryWorkload::new(seed, weather));
+        Self { expiry, value_bytes_max: weather.value_bytes_max, watches: weather.watches, ..Self::default() }
+    }
+}
+
+impl Workload for StoreWorkload {
+    fn machines(&self) -> Maker<Box<dyn StateMachine>> {
+        Maker::new(|| Box::new(KvStore::default()) as _)
+    }
+
+    fn next_request(&mut self, ctx: Context<'_>, index: usize) -> Result<(Verb, Vec<u8>), Violation> {
+        let longest = self.value_bytes_max.min(ctx.command_bytes_max - COMMAND_HEADER_BYTES - 1);
+        let client = self.clients.entry(index).or_default();
+        client.sent_at = ctx.now;
+        let key = [b'a' + ctx.rng.u8(0..3)];
+        let mut value = vec![0; ctx.rng.usize(0..=longest)];
+        value.fill_with(|| ctx.rng.u8(..));
+        // What is executed twice shows in a number.
+        let command = match ctx.rng.u8(0..8) {
+            0 => Command::Get { key: &key },
+            1 => Command::Del { key: &key },
+            2 => Command::Get { key: b"n" },
+            3 | 4 => Command::IncrBy { key: b"n", delta: 1 },
+            _ => Command::Set { key: &key, value: &value },
+        };
+        let mut bytes = Vec::new();
+        let expiry = self.expiry.as_mut().filter(|_| !ctx.calm);
+        if let Some(command) = expiry.and_then(|workload| workload.next_command(ctx.now)) {
+            bytes = command;
+        } else if self.watches && matches!(command, Command::IncrBy { .. }) {
+            encode_watching(&command, client.turn.take(), &mut bytes);
+        } else {
+            command.encode(&mut bytes).expect("a short key");
+        }
+        Ok((KvStore::verb(&bytes), bytes))
+    }
+
+    fn answered(&mut self, mut ctx: Context<'_>, index: usize, answer: Answer) -> Result<usize, Violation> {
+        let client = self.clients.entry(index).or_default();
+        if let (Ok(Command::Watch { .. }), Ok(Outcome::Integer(turn))) =
+            (Command::parse(&answer.command), Outcome::parse(&answer.result))
+        {
+            client.turn = Some(turn as u64);
+        }
+        let Some(key) = expiring_key(&answer.command) else { return self.replay.answered(ctx.log, answer) };
+        if key == LOCK_KEY && matches!(Outcome::parse(&answer.result), Ok(Outcome::Done)) {
+            ctx.trace(|| format!("client {index} gets the lock"));
+            self.ttl.granted(client.sent_at..ctx.now)?;
+        }
+        Ok(0)
+    }
+
+    fn failed(&mut self, ctx: Context<'_>, index: usize, error: &RequestError) -> Checked {
+        if *error != RequestError::Full {
+            return Ok(());
+        }
+        self.ttl.observe(ctx.now, ctx.log);
+        self.ttl.refused(self.clients[&index].sent_at)
+    }
+
+    fn finish(&mut self, log: &[Committed]) -> Checked {
+        self.replay.finish(log)
+    }
+
+    fn pending_work(&self, machine: &dyn StateMachine) -> Option<&'static str> {
+        (machine.reclaim_ops(u64::MAX) > 0).then_some("reclaim its expiring keys")
+    }
+
+    fn state_bytes_max(&self) -> Option<u64> {
+        self.expiry.is_some().then_some(STATE_BYTES_MAX)
+    }
+
+    /// Ends an idle period that is over, usually with a failover that loses clock reports.
+    fn tick(&mut self, mut ctx: Context<'_>) -> Option<u64> {
+        let workload = self.expiry.as_mut()?;
+        self.ttl.observe(ctx.now, ctx.log);
+        if ctx.calm || ctx.now + MS < workload.idle.end {
+            return None;
+        }
+        workload.plan_idle_period(ctx.now);
+        ctx.trace(|| "an idle period ends".into());
+        if workload.rng.u8(0..4) == 0 {
+            return None;
+        }
+        workload.clock_reports_lost_until = ctx.now + workload.rng.u64(STALL_NS..4 * STALL_NS);
+        Some(ctx.now + STALL_NS)
+    }
+
+    fn idle_until(&self, now: u64) -> Option<u64> {
+        let idle = &self.expiry.as_ref()?.idle;
+        idle.contains(&now).then_some(idle.end)
+    }
+
+    fn loses_clock_reports(&self, now: u64) -> bool {
+        self.expiry.as_ref().is_some_and(|workload| now < workload.clock_reports_lost_until)
+    }
+}

@@ -1,0 +1,34 @@
+//! Ethernet frames of the simulated network.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use crate::wire::{codec, message::Packet, peer::PeerMessage};
+use electrode::model::frame::{self, Checksum};
+use electrode::{abi::Header, wire};
+
+/// A frame on its way.
+pub(super) type Frame = Arc<[u8]>;
+
+/// Everybody's hardware address: there is no switch in this world.
+pub(super) const MAC: frame::Mac = [2, 0, 0, 0, 0, 1];
+
+/// A frame with a datagram.
+pub(super) fn build(from: SocketAddr, to: SocketAddr, datagram: &[u8]) -> Frame {
+    frame::build([MAC; 2], from, to, datagram, Checksum::Full).into()
+}
+
+/// The datagram in a frame of this simulation: Ethernet, IPv4 without options, UDP.
+pub(super) fn datagram(frame: &[u8]) -> Option<&[u8]> {
+    frame.get(42..)
+}
+
+pub(super) fn header(frame: &[u8]) -> Option<Header> {
+    wire::parse(datagram(frame)?).ok().map(|(header, _)| *header)
+}
+
+pub(super) fn peer_message(frame: &[u8]) -> Option<PeerMessage> {
+    let (_, body) = wire::parse(datagram(frame)?).ok()?;
+    let Packet::Peer(bytes) = Packet::parse(body).ok()? else { return None };
+    codec::decode(bytes).ok()
+}

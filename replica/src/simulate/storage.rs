@@ -1,0 +1,236 @@
+//! A simulated replica's storage: syncs that take time, full disks, and damage after a power loss.
+
+use std::os::fd::BorrowedFd;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use electrode::model::Kernel;
+use electrode::types::{OpNumber, ReplicaId, View};
+
+use super::disk::{Disk, Writing};
+use super::effect::{effect, pass_time};
+use super::kernel_path::left_log;
+use super::world::{Happening, Shared, World, lock};
+use crate::core::{LogState, Past, log::LogEntry, plant::Plant, snapshot::Snapshot};
+use crate::storage::{Durability, Progress, Storage, StorageError};
+
+impl World {
+    /// Durability `disk`: most power losses tear the tail. Replica 1 has a bad disk, and may also lose a synced batch.
+    pub(super) fn damage_tail(&mut self, node: usize) {
+        // Together with lost or restored directories, these faults would need an operator.
+        let is_only_loss =
+            !self.calm && self.weather.gone_every_ns == 0 && self.weather.restore_every_ns == 0;
+        let has_bad_disk = node == 1 && self.weather.voters() >= 3 && self.weather.vote_every_ns == 0;
+        let disk = &mut self.nodes[node].disk;
+        if !std::mem::take(&mut disk.lost_power) || disk.state.is_none() || !is_only_loss {
+            return;
+        }
+        match self.rng.u8(..4) {
+            0 => return,
+            1 | 2 if has_bad_disk && disk.log.len() > 1 => disk.tear(),
+            _ => disk.past.degrade_log(LogState::Uncertain),
+        }
+        let end = disk.end();
+        trace!(self, "the log of r{node} is torn after op {end}");
+    }
+
+    /// The operator accepts the loss if the group waits for that after the faults, but only for a disk that did drop synced data.
+    /// The checkers still require every committed op to survive. Returns where the longest log ends.
+    pub(super) fn loss_to_accept(&mut self, node: usize) -> Option<OpNumber> {
+        let machine = &mut self.nodes[node];
+        if !(self.calm && machine.disk.has_lost_synced_data && std::mem::take(&mut machine.awaits_operator)) {
+            return None;
+        }
+        trace!(self, "the operator accepts the loss at r{node}");
+        self.nodes.iter().map(|machine| machine.disk.end()).max()
+    }
+
+    /// Durability `process`: a life begins with what the kernel logged for the one before; after a loss of power it knows that
+    /// something may be missing.
+    pub(super) fn take_kernel_log(&mut self, node: usize, kernel: &Kernel) {
+        let Self { nodes, rng, plants, .. } = self;
+        let machine = &mut nodes[node];
+        let (disk, lost_power) = (&mut machine.disk, std::mem::take(&mut machine.lost_power));
+        let Some((_, last_normal_view)) = disk.state else { return };
+        let left = if lost_power {
+            if rng.bool() {
+                // Some of the files cannot be read, and so none count.
+                disk.snapshot = None;
+                disk.log.clear();
+            }
+            disk.log.truncate(rng.usize(0..=disk.log.len()));
+            None
+        } else if plants.has(Plant::P14) {
+            Some(Vec::new())
+        } else {
+            left_log(kernel, disk.end(), last_normal_view)
+        };
+        match left {
+            Some(left) => disk.log.extend(left),
+            None => disk.past.lose_log(),
+        }
+        disk.durable = disk.end();
+    }
+
+    /// A sync is over; the next one begins if more is queued.
+    pub(super) fn synced(&mut self, node: usize) {
+        let machine = &mut self.nodes[node];
+        if let Some(op) = machine.disk.syncing.take() {
+            machine.disk.durable = machine.disk.durable.max(op);
+        }
+        match machine.disk.writing.take() {
+            Some(Writing::Encoded(op, bytes)) => machine.disk.put_snapshot(op, bytes),
+            Some(Writing::State(snapshot)) => machine.disk.put_snapshot(snapshot.op(), snapshot.encode()),
+            None => {}
+        }
+        self.begin_sync(node);
+        let now = self.now;
+        self.wake(node, now);
+    }
+
+    fn begin_sync(&mut self, node: usize) {
+        let disk = &mut self.nodes[node].disk;
+        if disk.syncing.is_none() && (disk.end() > disk.durable || disk.writing.is_some()) {
+            disk.syncing = Some(disk.end());
+            let life = self.nodes[node].life;
+            let at = self.now + self.nodes[node].slower_ns + self.rng.u64(1..=self.weather.fsync_ns_max);
+            self.plan(at, Happening::Synced { node, life });
+        }
+    }
+}
+
+/// Storage of one life.
+pub(super) struct SimStorage {
+    pub shared: Shared,
+    pub node: usize,
+}
+
+impl SimStorage {
+    /// A write that is on disk when this returns; the process may die before and after.
+    fn sync(&self, what: &'static str, write: impl FnOnce(&mut Disk)) -> Result<(), StorageError> {
+        effect(&self.shared, self.node, what);
+        let most = lock(&self.shared).weather.fsync_ns_max;
+        pass_time(&self.shared, self.node, most);
+        self.has_room(what)?;
+        write(&mut lock(&self.shared).nodes[self.node].disk);
+        effect(&self.shared, self.node, "a write that is done");
+        Ok(())
+    }
+
+    /// A step takes no time here. But a replica without a log does nothing else until a full disk takes its view.
+    fn take_time(&self) {
+        let mut world = lock(&self.shared);
+        let (now, waits) = (world.now, world.memory_only());
+        let machine = &mut world.nodes[self.node];
+        if waits && machine.slower_ns > 0 && !std::mem::replace(&mut machine.is_saving, true) {
+            machine.full_until = now + machine.slower_ns;
+        }
+    }
+
+    fn has_room(&self, what: &'static str) -> Result<(), StorageError> {
+        let world = lock(&self.shared);
+        if world.now >= world.nodes[self.node].full_until {
+            return Ok(());
+        }
+        let source = Arc::new(std::io::ErrorKind::StorageFull.into());
+        Err(StorageError::Io { what, path: "disk".into(), source })
+    }
+
+    fn begin_snapshot(&self, snapshot: Writing) -> Result<(), StorageError> {
+        effect(&self.shared, self.node, "storing a snapshot");
+        self.has_room("storing a snapshot")?;
+        let mut world = lock(&self.shared);
+        // It may outlive a process that has told nobody else of this commit.
+        world.takes_for_committed(self.node, snapshot.op());
+        world.nodes[self.node].disk.writing = Some(snapshot);
+        world.begin_sync(self.node);
+        Ok(())
+    }
+}
+
+impl Storage for SimStorage {
+    fn save_state(&mut self, view: View, last_normal_view: View) -> Result<(), StorageError> {
+        self.take_time();
+        self.sync("saving the state", |disk| {
+            disk.durable = disk.end();
+            disk.state = Some((view, last_normal_view));
+        })?;
+        lock(&self.shared).nodes[self.node].is_saving = false;
+        Ok(())
+    }
+
+    fn save_member(&mut self, peer: ReplicaId, born: u32) -> Result<(), StorageError> {
+        self.sync("noting a member", |disk| {
+            disk.met.resize(disk.met.len().max(peer.index() + 1), 0);
+            disk.met[peer.index()] = born;
+        })
+    }
+
+    fn save_past(&mut self, past: &Past) -> Result<(), StorageError> {
+        self.sync("noting lives", |disk| disk.past.clone_from(past))
+    }
+
+    fn append(&mut self, entry: &LogEntry) -> Result<(), StorageError> {
+        effect(&self.shared, self.node, "appending");
+        self.has_room("appending")?;
+        let mut world = lock(&self.shared);
+        world.nodes[self.node].disk.log.push(entry.clone());
+        if world.weather.durability == Durability::Disk {
+            world.begin_sync(self.node);
+        }
+        Ok(())
+    }
+
+    fn install(
+        &mut self,
+        view: View,
+        keep: OpNumber,
+        snapshot: Option<(OpNumber, Bytes)>,
+        entries: &[LogEntry],
+    ) -> Result<(), StorageError> {
+        let memory = lock(&self.shared).memory_only();
+        if memory {
+            return Ok(());
+        }
+        self.sync("installing a log", |disk| {
+            disk.syncing = None;
+            disk.log.retain(|entry| entry.last <= keep);
+            if let Some((op, bytes)) = snapshot {
+                disk.log.clear();
+                disk.snapshot = Some((op, bytes));
+            }
+            disk.log.extend_from_slice(entries);
+            if let Some((current, last_normal_view)) = &mut disk.state {
+                (*current, *last_normal_view) = (view.max(*current), view.max(*last_normal_view));
+            }
+            disk.durable = disk.end();
+        })
+    }
+
+    fn snapshot(&mut self, op: OpNumber, bytes: Bytes) -> Result<(), StorageError> {
+        self.begin_snapshot(Writing::Encoded(op, bytes))
+    }
+
+    /// Both ways are taken, each by some of the nodes.
+    fn write_snapshot(&mut self, snapshot: Box<Snapshot>) -> Result<Option<Box<Snapshot>>, StorageError> {
+        if self.node.is_multiple_of(2) {
+            return Ok(Some(snapshot));
+        }
+        self.begin_snapshot(Writing::State(snapshot)).map(|()| None)
+    }
+
+    fn poll(&mut self) -> Result<Progress, StorageError> {
+        let mut world = lock(&self.shared);
+        let writes = world.weather.durability == Durability::Process;
+        let disk = &mut world.nodes[self.node].disk;
+        if writes {
+            disk.durable = disk.end();
+        }
+        let snapshot = disk.snapshot.as_ref().map_or(OpNumber(0), |(op, _)| *op);
+        Ok(Progress { durable: disk.durable, snapshot })
+    }
+
+    fn fd(&self) -> Option<BorrowedFd<'_>> {
+        None
+    }
+}

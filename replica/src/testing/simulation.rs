@@ -1,0 +1,246 @@
+//! Runs a user's state machine in the simulator.
+
+mod recorder;
+mod replay;
+
+use std::fmt;
+use std::ops::Range;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::time::Duration;
+
+use fastrand::Rng;
+
+use crate::app::{App, Typed, pack};
+use crate::machine::{Maker, StateMachine, Verb};
+use crate::packed::skip_value;
+use crate::simulate::panics::{panic_message, quietly};
+use crate::simulate::weather::{MS, Weather};
+use crate::simulate::workload::Workload;
+use crate::simulate::{Setting, run_in};
+use recorder::Recorder;
+use replay::{CHECKER, Invariant, Subject};
+
+const SEED_VARIABLE: &str = "ELECTRODE_SEED";
+/// A run keeps its whole history in memory.
+const DURATION_MAX: Duration = Duration::from_secs(600);
+
+/// A request that a client of a [`Simulation`] sends.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Request<C, Q> {
+    /// A command.
+    Write(C),
+    /// A linearizable query.
+    Read(Q),
+}
+
+type MakeWorkload<S> = dyn Fn(Vec<Invariant<S>>) -> Box<dyn Workload>;
+
+/// Tests a state machine in a simulated cluster with faults. Needs the Cargo feature `simulation`.
+///
+/// Each seed runs three or five members and up to six clients in virtual time, without sockets, files or privileges. Members
+/// crash, restart, and catch up from snapshots. The network partitions, and loses, duplicates and reorders packets.
+/// The committed log is then replayed on a single state machine. A seed fails if:
+///
+/// - a response differs from that replay, or a read is not linearizable;
+/// - members differ in their responses or in [`Stats::digest`](crate::Stats::digest), or do not converge after the faults;
+/// - the state machine panics, halts, rejects a request, or cannot restore its snapshot;
+/// - an [invariant](Self::invariant) does not hold.
+///
+/// Encoded states are not compared, so a difference must show in a response or a digest; [`same`](super::same) compares them.
+/// Responses that depend on the time given to [`StateMachine::read_at_time`] are not checked.
+///
+/// # Examples
+///
+/// ```
+/// use electrode_replica::testing::{Request, Simulation};
+/// # use electrode_replica::{App, At};
+///
+/// #[derive(Clone, Default, serde::Serialize, serde::Deserialize)]
+/// struct Stock(i64);
+///
+/// impl App for Stock {
+///     type Command = i64;
+///     type Query = ();
+///     type Answer = i64;
+///     fn apply(&mut self, change: i64, _: At) -> i64 {
+///         self.0 = (self.0 + change).max(0);
+///         self.0
+///     }
+///     fn read(&self, (): ()) -> i64 {
+///         self.0
+///     }
+/// }
+///
+/// Simulation::<Stock>::new(|rng| if rng.bool() { Request::Write(rng.i64(-9..=9)) } else { Request::Read(()) })
+///     .invariant(|stock| assert!(stock.0 >= 0))
+///     .run(0..3);
+/// ```
+#[must_use = "a simulation does nothing until it is run"]
+pub struct Simulation<S> {
+    make_workload: Box<MakeWorkload<S>>,
+    invariants: Vec<Invariant<S>>,
+    duration: Duration,
+}
+
+impl<A: App> Simulation<A> {
+    /// Simulates an [`App`] whose clients send the requests that `generate` returns.
+    ///
+    /// Each seed starts with a fresh clone of `generate`, which must take all randomness from its argument. An encoded request
+    /// can have up to 11 KiB.
+    pub fn new(
+        mut generate: impl FnMut(&mut Rng) -> Request<A::Command, A::Query> + Clone + Send + 'static,
+    ) -> Self {
+        let encode = move |rng: &mut Rng| match generate(rng) {
+            Request::Write(command) => {
+                (Verb::Write, Typed::<A>::encode_command(&command).expect("cannot encode a command"))
+            }
+            Request::Read(query) => {
+                let mut bytes = Vec::new();
+                pack(&query, &mut bytes).expect("cannot encode a query");
+                (Verb::Read, bytes)
+            }
+        };
+        // Only a command has two values, of which the first is the version.
+        let format = |bytes: &[u8]| {
+            super::readable(skip_value(bytes).filter(|rest| !rest.is_empty()).unwrap_or(bytes))
+        };
+        Self::of(Maker::<Typed<A>>::default(), |typed| &typed.0, format, encode)
+    }
+}
+
+impl<M: StateMachine> Simulation<M> {
+    /// Like [`Self::new`], for a [`StateMachine`]. Each call of `make` must return an independent machine in its initial state.
+    pub fn raw(
+        make: impl Fn() -> M + Send + Sync + 'static,
+        mut generate: impl FnMut(&mut Rng) -> Request<Vec<u8>, Vec<u8>> + Clone + Send + 'static,
+    ) -> Self {
+        let encode = move |rng: &mut Rng| match generate(rng) {
+            Request::Write(command) => (Verb::Write, command),
+            Request::Read(query) => (Verb::Read, query),
+        };
+        Self::of(Maker::new(make), |machine| machine, |bytes| format!("\"{}\"", bytes.escape_ascii()), encode)
+    }
+}
+
+impl<S: 'static> Simulation<S> {
+    fn of<M: StateMachine>(
+        machines: Maker<M>,
+        state: fn(&M) -> &S,
+        format: fn(&[u8]) -> String,
+        generate: impl FnMut(&mut Rng) -> (Verb, Vec<u8>) + Clone + Send + 'static,
+    ) -> Self {
+        let make_workload = Box::new(move |invariants: Vec<Invariant<S>>| {
+            let invariant =
+                Arc::new(move |machine: &M| invariants.iter().for_each(|check| check(state(machine))));
+            let subject = Subject { machines: machines.clone(), invariant, format };
+            Box::new(Recorder::new(subject, Box::new(generate.clone()))) as _
+        });
+        Self { make_workload, invariants: Vec::new(), duration: Duration::from_secs(2) }
+    }
+
+    /// Adds an invariant, which `check` asserts by panicking. It sees the state after every op of the replay, and some states
+    /// that were restored from snapshots.
+    pub fn invariant(mut self, check: impl Fn(&S) + Send + Sync + 'static) -> Self {
+        self.invariants.push(Arc::new(check));
+        self
+    }
+
+    /// Sets how long each seed injects faults, in virtual time. The default is 2 s. Make it longer than the timeouts under test.
+    ///
+    /// # Panics
+    ///
+    /// Panics if `duration` exceeds ten minutes.
+    #[track_caller]
+    pub fn duration(self, duration: Duration) -> Self {
+        assert!(
+            duration <= DURATION_MAX,
+            "a seed can run for at most {DURATION_MAX:?}; use more seeds instead"
+        );
+        Self { duration, ..self }
+    }
+
+    /// Runs the seeds in order, or only the one in the environment variable `ELECTRODE_SEED`.
+    ///
+    /// A seed repeats its run exactly, given a deterministic state machine and the same generator and library versions.
+    ///
+    /// # Panics
+    ///
+    /// Panics with the first seed that fails, the cause, and the last commands. Also panics if `seeds` is empty or
+    /// `ELECTRODE_SEED` is not a number.
+    #[track_caller]
+    pub fn run(&self, seeds: Range<u64>) {
+        assert!(!seeds.is_empty(), "the range of seeds {seeds:?} is empty");
+        let seeds = match std::env::var_os(SEED_VARIABLE) {
+            None => seeds.start..=seeds.end - 1,
+            Some(text) => match text.to_string_lossy().parse() {
+                Ok(seed) => seed..=seed,
+                Err(_) => panic!("{SEED_VARIABLE} must be a number, but is {text:?}"),
+            },
+        };
+        for seed in seeds {
+            if let Err(cause) = quietly(|| catch(|| self.run_seed(seed))?) {
+                panic!(
+                    "seed {seed} failed: {cause}\nTo replay it, run this test with {SEED_VARIABLE}={seed}"
+                );
+            }
+        }
+    }
+
+    fn run_seed(&self, seed: u64) -> Result<(), String> {
+        let mut rng = Rng::with_seed(seed);
+        let faults = fault_profile(&mut rng, self.duration);
+        let outcome = run_in(faults, rng, seed, &Setting::default(), self.workload());
+        let Some(violation) = outcome.violation else { return Ok(()) };
+        let (node, what) = (violation.node, &violation.what);
+        Err(match violation.checker {
+            CHECKER => what.clone(),
+            "panic" => format!("member {node} {what}"),
+            "start" | "stop" => format!("member {node} stopped: {what}"),
+            "C9" => format!("member {node} diverged: {what}"),
+            "C10" => format!("the group did not converge after the faults: {what}"),
+            _ => format!("this is a bug in electrode-replica, please report it: {violation}"),
+        })
+    }
+
+    pub(crate) fn workload(&self) -> Box<dyn Workload> {
+        (self.make_workload)(self.invariants.clone())
+    }
+}
+
+impl<S> fmt::Debug for Simulation<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Simulation").field("duration", &self.duration).finish_non_exhaustive()
+    }
+}
+
+/// Every seed has the faults that a state machine can notice. Operator errors and recorded traffic only test the protocol.
+fn fault_profile(rng: &mut Rng, duration: Duration) -> Weather {
+    let members = [3, 3, 5][rng.usize(0..3)];
+    let drawn = Weather::draw(rng, Some(members), None);
+    Weather {
+        storm_ns: duration.as_nanos() as u64,
+        kill_every_ns: drawn.kill_every_ns.max(150 * MS),
+        partition_every_ns: drawn.partition_every_ns.max(60 * MS),
+        // A short log makes members catch up from snapshots.
+        log_bytes_max: drawn.log_bytes_max.min(3000),
+        // A command can span a quarter of the window, and the group must converge in time with such commands.
+        quorum_window: 256,
+        log_slots: 128,
+        batch_one: false,
+        fsync_ns_max: drawn.fsync_ns_max.min(MS / 2),
+        encode_ns_max: drawn.encode_ns_max.min(20 * MS),
+        authenticated: false,
+        grows: false,
+        gone_every_ns: 0,
+        restore_every_ns: 0,
+        playback_every_ns: 0,
+        ..drawn
+    }
+}
+
+/// Turns a panic into its message and location.
+fn catch<T>(run: impl FnOnce() -> T) -> Result<T, String> {
+    catch_unwind(AssertUnwindSafe(run)).map_err(|panic| panic_message(&*panic))
+}

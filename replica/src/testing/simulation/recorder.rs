@@ -1,0 +1,96 @@
+//! The workload of a user's simulation: sends the generated requests and records the responses for the replay.
+
+use std::collections::BTreeMap;
+
+use fastrand::Rng;
+
+use super::catch;
+use super::replay::{CHECKER, Call, Replay, Subject};
+use crate::client::session::RequestError;
+use crate::machine::{Maker, StateMachine, Verb};
+use crate::simulate::panics::take_panic;
+use crate::simulate::workload::{Answer, Context, Workload};
+use crate::simulate::{Checked, Committed, Violation};
+
+type Generator = Box<dyn FnMut(&mut Rng) -> (Verb, Vec<u8>) + Send>;
+
+struct InFlight {
+    verb: Verb,
+    bytes: Vec<u8>,
+    /// See [`Call::predecessors`].
+    predecessors: usize,
+}
+
+pub(super) struct Recorder<M> {
+    subject: Subject<M>,
+    generate: Generator,
+    /// By client.
+    in_flight: BTreeMap<usize, InFlight>,
+    /// In order of completion.
+    calls: Vec<Call>,
+}
+
+impl<M> Recorder<M> {
+    pub(super) fn new(subject: Subject<M>, generate: Generator) -> Self {
+        Self { subject, generate, in_flight: BTreeMap::new(), calls: Vec::new() }
+    }
+}
+
+impl<M: StateMachine> Workload for Recorder<M> {
+    fn machines(&self) -> Maker<Box<dyn StateMachine>> {
+        let machines = self.subject.machines.clone();
+        Maker::new(move || Box::new(machines.make()) as _)
+    }
+
+    fn next_request(&mut self, ctx: Context<'_>, client: usize) -> Result<(Verb, Vec<u8>), Violation> {
+        let (verb, bytes) = catch(|| (self.generate)(&mut ctx.rng.fork()))
+            .map_err(|panic| failure(format!("the generator {panic}")))?;
+        let (length, max) = (bytes.len(), ctx.command_bytes_max);
+        if length > max {
+            return Err(failure(format!(
+                "a request of {length} bytes exceeds the simulator's limit of {max}"
+            )));
+        }
+        self.in_flight
+            .insert(client, InFlight { verb, bytes: bytes.clone(), predecessors: self.calls.len() });
+        Ok((verb, bytes))
+    }
+
+    fn answered(&mut self, _: Context<'_>, client: usize, answer: Answer) -> Result<usize, Violation> {
+        let InFlight { verb, predecessors, .. } = self.in_flight.remove(&client).expect("it was sent");
+        self.calls.push(Call { verb, predecessors, answer });
+        Ok(0)
+    }
+
+    fn failed(&mut self, _: Context<'_>, client: usize, error: &RequestError) -> Checked {
+        let request = self.in_flight.remove(&client).expect("it was sent");
+        if *error != RequestError::Refused {
+            return Ok(());
+        }
+        // A member survives a panic in a query, and rejects the query.
+        let cause = take_panic().unwrap_or_else(|| "found it malformed".into());
+        Err(failure(format!("{} was rejected: the state machine {cause}", self.subject.show(&request.bytes))))
+    }
+
+    fn finish(&mut self, log: &[Committed]) -> Checked {
+        let mut replay = Replay::new(&self.subject, &self.calls);
+        let checked = replay.run(log).and_then(|()| replay.require_matched(self.calls.len()));
+        checked.map_err(|cause| failure(cause + &replay.last_commands()))
+    }
+
+    fn diagnose(&mut self, log: &[Committed], mut violation: Violation) -> Violation {
+        let mut replay = Replay::new(&self.subject, &self.calls);
+        if let Err(cause) = replay.run(log) {
+            return failure(cause + &replay.last_commands());
+        }
+        violation.what += &replay.last_commands();
+        for request in self.in_flight.values() {
+            violation.what += &format!("\n  in flight: {}", self.subject.show(&request.bytes));
+        }
+        violation
+    }
+}
+
+fn failure(what: String) -> Violation {
+    Violation::new(CHECKER, 0, what)
+}
