@@ -14,7 +14,7 @@
 //! | [`Membership`] | membership changes and disaster recovery |
 //! | [`BackupSource`], [`Backup`], [`Builder::restore`] | take, inspect and restore backups |
 //! | [`StateMachine`], [`RawNode`], [`RawClient`] | the byte-level interface, for your own encoding |
-//! | [`testing`] | check determinism and cache invalidation |
+//! | [`testing`] | check determinism and cache invalidation; simulate a cluster with faults |
 
 mod app;
 mod backup;
@@ -31,6 +31,9 @@ mod machine_id;
 pub mod node;
 mod packed;
 mod plain;
+#[cfg(feature = "simulation")]
+#[doc(hidden)]
+pub mod simulate;
 #[doc(hidden)]
 pub mod storage;
 #[cfg(test)]

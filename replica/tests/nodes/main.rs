@@ -16,8 +16,10 @@ mod privileged;
 mod readme;
 mod releases;
 mod requests;
-mod slow_machine;
 mod services;
+#[cfg(feature = "simulation")]
+mod simulation;
+mod slow_machine;
 mod snapshots;
 mod unknown_fields;
 

@@ -74,8 +74,8 @@ impl<M: StateMachine> Executor<M> {
 
     /// The state, for a caller that knows that no job is running.
     pub fn idle_service(&self) -> &Service<M> {
-self.service().expect("no job is running")
-}
+        self.service().expect("no job is running")
+    }
 
     /// Like [`Self::service`], but includes a restored state that waits for the running job.
     pub fn latest_service(&self) -> Option<&Service<M>> {

@@ -27,7 +27,12 @@ enum Admission {
 
 impl<M: StateMachine> Replica<M> {
     /// Admits a write, and then the buffered writes that are ordered after it.
-    pub(super) fn serve_write(&mut self, caller: Caller, command: &[u8], conditions: Option<&Conditions>) -> bool {
+    pub(super) fn serve_write(
+        &mut self,
+        caller: Caller,
+        command: &[u8],
+        conditions: Option<&Conditions>,
+    ) -> bool {
         let first = self.admit_write(caller, command, conditions);
         let (mut last, mut admission) = (caller, first);
         while conditions.is_some()
@@ -78,9 +83,9 @@ impl<M: StateMachine> Replica<M> {
             self.reject_for_now(caller);
             return Some(Admission::Postponed);
         }
-        let missing = conditions
-            .after
-            .filter(|after| !sessions.is_ordered(self.executor.idle_service(), *after) && !ctx.planted(Plant::W1))?;
+        let missing = conditions.after.filter(|after| {
+            !sessions.is_ordered(self.executor.idle_service(), *after) && !ctx.planted(Plant::W1)
+        })?;
         let write = EarlyWrite { caller, command: command.to_vec(), conditions };
         if let Some(older_copy) = sessions.early.insert(ctx.now, missing, write) {
             self.reject_for_now(older_copy);
@@ -108,7 +113,7 @@ impl<M: StateMachine> Replica<M> {
     /// If the write is not new, its client gets a reply now or when it commits.
     pub(super) fn is_new_write(&mut self, caller: Caller, is_conditional: bool) -> bool {
         let service = self.executor.idle_service();
-match self.sessions.deduplicate(
+        match self.sessions.deduplicate(
             &mut self.ctx,
             &self.state,
             &self.peers,
@@ -162,5 +167,4 @@ match self.sessions.deduplicate(
     fn has_unapplied_inheritance(&self) -> bool {
         self.state.applied() < self.leader.view_start(&self.state).length
     }
-
 }

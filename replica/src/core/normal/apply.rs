@@ -109,8 +109,8 @@ impl<M: StateMachine> Replica<M> {
             executor::encode(ctx, snapshot, request.in_parts);
         }
         for (client, request, response) in results.writes.drain(..) {
-let response = response.map(|range| &results.bytes[range]);
-self.sessions.complete(ctx, state, &self.peers, (client, request), response);
+            let response = response.map(|range| &results.bytes[range]);
+            self.sessions.complete(ctx, state, &self.peers, (client, request), response);
         }
         if let Some(fatal) = results.failure.take() {
             state.stop(ctx, fatal);

@@ -144,7 +144,8 @@ impl<M: StateMachine> Replica<M> {
         for _ in 0..ops.min(RECLAIM_OPS).min(self.ctx.config.window_ops.div_ceil(2)) {
             self.pipeline.push_barrier(&mut self.ctx);
         }
-        if let Some(timer_ms) = self.executor.service().and_then(|service| service.machine().next_timer_ms()) {
+        if let Some(timer_ms) = self.executor.service().and_then(|service| service.machine().next_timer_ms())
+        {
             self.drive_timer(timer_ms, time_ms, is_due);
         }
     }

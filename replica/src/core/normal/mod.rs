@@ -10,8 +10,8 @@ mod leader;
 mod requests;
 mod store;
 
+pub use admission::Quota;
 pub use deferred::Deferred;
 pub use follower::Follower;
 pub use leader::Leader;
-pub use admission::Quota;
 pub use store::SnapshotTrigger;

@@ -57,7 +57,13 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
-    pub(super) fn route(&mut self, caller: Caller, command: &[u8], conditions: Option<&Conditions>, follower_may_read: bool) {
+    pub(super) fn route(
+        &mut self,
+        caller: Caller,
+        command: &[u8],
+        conditions: Option<&Conditions>,
+        follower_may_read: bool,
+    ) {
         if self.hold_for_successor(caller) {
             return;
         }

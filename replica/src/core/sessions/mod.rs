@@ -147,9 +147,7 @@ impl Sessions {
         result: &[u8],
     ) {
         let description;
-        let mut reply = if result.len() <= ANSWER_BYTES_MAX
-            || result.len() <= peers.client_result_bytes()
-        {
+        let mut reply = if result.len() <= ANSWER_BYTES_MAX || result.len() <= peers.client_result_bytes() {
             caller.response(state, ReplyStatus::Ok, fitting(result, ctx.config.part_bytes_max()))
         } else {
             description = self.keep_result(ctx.now, caller, result);
