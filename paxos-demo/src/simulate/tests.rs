@@ -113,7 +113,7 @@ fn groups_make_progress_on_slow_links_with_short_queues() {
     assert!(dropped > 0, "no queue overflowed");
 }
 
-fn run_with_slow_machines(seed: u64, setting: &Setting) -> super::run::Outcome {
+fn run_with_slow_machines(seed: u64, setting: &Setting) -> super::Outcome {
     let mut rng = Rng::with_seed(seed);
     let job_ns_max = Some([5 * MS, 200 * MS][seed as usize % 2]);
     run_in(Weather { job_ns_max, ..Weather::draw(&mut rng, None, None) }, rng, seed, setting)
