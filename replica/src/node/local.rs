@@ -180,7 +180,7 @@ impl LocalTransport {
         }
     }
 
-    fn look_time(&self) -> Duration {
+    pub(super) fn look_time(&self) -> Duration {
         Duration::from_nanos(self.0.busy_poll_ns.load(Ordering::Relaxed))
     }
 }
