@@ -122,7 +122,7 @@ fn run_with_slow_machines(seed: u64, setting: &Setting) -> super::Outcome {
 /// Nodes run their state machines in jobs, during which views change and snapshots arrive.
 #[test]
 fn slow_state_machines_break_no_rule() {
-    for seed in 0..by_tier(30, 500) {
+    for seed in 0..by_tier(40, 500) {
         let violation = run_with_slow_machines(seed, &Setting::default()).violation;
         assert_eq!(violation.map(|violation| violation.to_string()), None, "seed {seed}");
     }
@@ -130,7 +130,7 @@ fn slow_state_machines_break_no_rule() {
 
 #[test]
 fn reads_that_overtake_a_slow_state_machine_are_noticed() {
-    for (plant, recorded) in [(Plant::J1, 0), (Plant::J2, 0)] {
+    for (plant, recorded) in [(Plant::J1, 36), (Plant::J2, 38)] {
         let setting = Setting { plants: plant.into(), ..Setting::default() };
         let found = (recorded..PLANT_SEEDS)
             .find_map(|seed| Some((seed, run_with_slow_machines(seed, &setting).violation?)));

@@ -314,7 +314,13 @@ impl State {
 
     /// The commit number that a leader sends. No follower may serve a write that the leader's reads would miss (L18).
     pub fn announced_commit(&self, ctx: &Context) -> OpNumber {
-        if ctx.planted(Plant::J1) { self.commit } else { self.applied }
+        if ctx.planted(Plant::J1) { self.commit } else { self.last_applied_batch() }
+    }
+
+    /// Where the last completely applied batch ends. Logs are only cut and continued between batches.
+    pub fn last_applied_batch(&self) -> OpNumber {
+        let next = if self.applied < self.commit { self.log.get(self.applied.next()) } else { None };
+        next.map_or(self.applied, |batch| OpNumber(batch.first.0 - 1))
     }
 
     pub fn applied(&self) -> OpNumber {

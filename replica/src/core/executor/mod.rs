@@ -128,6 +128,7 @@ impl<M: StateMachine> Executor<M> {
     pub fn has_work(&self, state: &State) -> bool {
         let has_work = |job: &Job<M>| {
             state.applied() < state.commit()
+                || !job.snapshots.is_empty()
                 || !job.reads.is_empty()
                 || !self.snapshots.is_empty()
                 || job.retired.is_some()
@@ -148,7 +149,13 @@ impl<M: StateMachine> Executor<M> {
         if !job.reads.is_empty() {
             job.datagram_bytes = datagram_bytes();
         }
-        job.snapshots.append(&mut self.snapshots);
+        if !self.snapshots.is_empty() {
+            // A snapshot must end where a batch does, or no log could continue it.
+            match job.batches.front().filter(|_| state.last_applied_batch() < job.applied) {
+                Some(begun) => job.commit = job.commit.min(begun.last),
+                None => job.snapshots.append(&mut self.snapshots),
+            }
+        }
         Some(job)
     }
 

@@ -70,7 +70,7 @@ impl Leader {
 
     /// How the view started, and how far it has come.
     pub fn view_start(&self, state: &State) -> ViewStart {
-        ViewStart { last_op: state.last_op(), commit: state.applied(), ..self.start }
+        ViewStart { last_op: state.last_op(), commit: state.last_applied_batch(), ..self.start }
     }
 
     pub fn has_quorum(&self, ctx: &Context, heard_at: impl FnOnce() -> u64) -> bool {
@@ -363,7 +363,7 @@ impl<M: StateMachine> Replica<M> {
             .others()
             .iter()
             .map(|member| self.peers.acked(member))
-            .fold(self.state.applied(), OpNumber::min);
+            .fold(self.state.last_applied_batch(), OpNumber::min);
         if stable > self.leader.stable {
             self.leader.stable = stable;
             self.handshake.on_stable(stable);

@@ -162,3 +162,27 @@ fn a_slow_read_runs_once_despite_retries() {
     }
     assert_eq!((replies(&actions).len(), leader.status().counters.reads), (1, 1));
 }
+
+#[test]
+fn commits_and_snapshots_end_where_batches_do() {
+    let mut group = Group::new([1; 3]);
+    group.network.leader().set_pace(|config| config.snapshot_bytes = 1);
+    group.run(500, 3);
+    let (mut ends, mut snapshots) = (vec![op(0)], 0);
+    for (_, action) in &group.network.history {
+        let end = match action {
+            Action::Prepare { last, commit, .. } => {
+                ends.push(*last);
+                commit
+            }
+            Action::CommitNotice { commit } => commit,
+            Action::EncodeSnapshot(snapshot) => {
+                snapshots += 1;
+                &snapshot.op
+            }
+            _ => continue,
+        };
+        assert!(ends.contains(end), "{action:?}");
+    }
+    assert!(snapshots > 10);
+}

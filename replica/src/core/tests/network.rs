@@ -86,7 +86,7 @@ impl Network {
         let (now, mut acks) = (self.now, ReplicaSet::EMPTY.with(from));
         for to in self.replicas[from.index()].peers().intersection(self.running()).iter() {
             let [leader, follower] = self.replicas.get_disjoint_mut([from.index(), to.index()]).unwrap();
-            let (view, commit) = (leader.view(), leader.applied());
+            let (view, commit) = (leader.view(), leader.state.last_applied_batch());
             follower.on_newer_view(now, view);
             if follower.state.follows(from, view) {
                 follower.on_leader_heard(now);
