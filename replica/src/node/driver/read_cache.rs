@@ -56,6 +56,10 @@ impl ReadCache {
             self.changes.keys.sort_unstable();
             self.changes.keys.dedup();
             let before = answers.len();
+            // A refreshed entry reveals the change, so the kernel must not serve the others until they are current too.
+            if !self.changes.keys.is_empty() && before > 1 {
+                answers.allow_until(0, 0);
+            }
             for key in &self.changes.keys {
                 answers.changed(*key, &mut |question, answer| replica.repeat(question, answer));
             }
