@@ -58,13 +58,17 @@ mod tests {
     }
 
     #[test]
-    fn an_unreadable_backup_of_the_store_is_an_error() {
+    fn an_unreadable_backup_may_not_replace_a_good_one() {
         for command in
             [Command::Set { key: b"k", value: b"v" }, Command::Watch { keys: Strings::new(&[b"k"]) }]
         {
             let good = backup_after(command);
-            assert_eq!(Contents::of(io::Cursor::new(&good)).unwrap(), Contents::Store);
-            assert!(Contents::of(io::Cursor::new(&good[..80])).is_err());
+            let dir = tempfile::tempdir().unwrap();
+            let [target, new] = ["target", "new"].map(|name| dir.path().join(name));
+            std::fs::write(&target, &good).unwrap();
+            std::fs::write(&new, &good[..80]).unwrap();
+            assert_eq!(Contents::of_replacement(&target, &target).unwrap(), Contents::Store);
+            assert!(Contents::of_replacement(&new, &target).is_err());
         }
     }
 
