@@ -30,11 +30,11 @@ const RECORDED_SEEDS: &[(Plant, u64, u64)] = {
     &[
         (A1, 0, 0), (A2, 1, 0), (A3, 1, 0), (A4, 0, 0), (A5, 0, 0), (A6, 6, 0), (A7, 6, 0),
         (A8, 177, 0), (A9, 0, 0), (A11, 0, 0), (A17, 0, 0), (B1, 0, 0), (B2, 3, 2), (B3, 2, 0),
-        (B4, 5, 18), (P1, 0, 0), (P2, 169, 179), (P3, 0, 0), (P4, 8, 0), (P5, 0, 0), (P6, 14, 5),
-        (P7, 0, 0), (P8, 120, 5), (P9, 0, 0), (P10, 1, 0), (P11, 1, 0), (P12, 112, 101), (P13, 177, 0),
-        (P14, 22, 4), (P15, 78, 5), (P16, 25, 0), (P17, 6, 0), (P18, 28, 1), (P19, 252, 17), (P20, 0, 0),
+        (B4, 5, 24), (P1, 0, 0), (P2, 169, 284), (P3, 0, 0), (P4, 8, 0), (P5, 0, 1), (P6, 14, 5),
+        (P7, 0, 0), (P8, 120, 56), (P9, 0, 0), (P10, 1, 0), (P11, 1, 1), (P12, 112, 140), (P13, 177, 0),
+        (P14, 22, 6), (P15, 78, 7), (P16, 25, 0), (P17, 6, 0), (P18, 28, 1), (P19, 252, 37), (P20, 0, 0),
         (P21, 26, 0), (P22, 0, 0), (P23, 59, 0), (P24, 2, 1), (P25, 19, 0), (P26, 115, 5), (P27, 3, 0),
-        (P28, 36, 0), (K1, 14, 35), (K2, 55, 3), (T1, 71, 2), (T2, 15, 0),
+        (P28, 36, 0), (K1, 14, 35), (K2, 55, 3), (T1, 71, 6), (T2, 15, 0),
     ]
 };
 
@@ -113,29 +113,15 @@ fn groups_make_progress_on_slow_links_with_short_queues() {
     assert!(dropped > 0, "no queue overflowed");
 }
 
-fn run_with_slow_machines(seed: u64, setting: &Setting) -> super::Outcome {
-    let mut rng = Rng::with_seed(seed);
-    let job_ns_max = Some([5 * MS, 200 * MS][seed as usize % 2]);
-    run_in(Weather { job_ns_max, ..Weather::draw(&mut rng, None, None) }, rng, seed, setting)
-}
-
 /// Nodes run their state machines in jobs, during which views change and snapshots arrive.
 #[test]
 fn slow_state_machines_break_no_rule() {
     for seed in 0..by_tier(40, 500) {
-        let violation = run_with_slow_machines(seed, &Setting::default()).violation;
+        let mut rng = Rng::with_seed(seed);
+        let job_ns_max = Some([5 * MS, 200 * MS][seed as usize % 2]);
+        let weather = Weather { job_ns_max, ..Weather::draw(&mut rng, None, None) };
+        let violation = run_in(weather, rng, seed, &Setting::default()).violation;
         assert_eq!(violation.map(|violation| violation.to_string()), None, "seed {seed}");
-    }
-}
-
-#[test]
-fn reads_that_overtake_a_slow_state_machine_are_noticed() {
-    for (plant, recorded) in [(Plant::J1, 36), (Plant::J2, 38)] {
-        let setting = Setting { plants: plant.into(), ..Setting::default() };
-        let found = (recorded..PLANT_SEEDS)
-            .find_map(|seed| Some((seed, run_with_slow_machines(seed, &setting).violation?)));
-        let (seed, violation) = found.unwrap_or_else(|| panic!("{plant} went unnoticed"));
-        println!("{plant}: seed {seed}: {violation}");
     }
 }
 

@@ -351,3 +351,20 @@ fn a_table_whose_answers_all_change_unused_gets_none_for_a_second() {
         assert_eq!(replica.take_questions().len(), usize::from(hears), "at {ms} ms");
     }
 }
+
+/// L18. Op 1 is committed, but waits for a job.
+#[test]
+fn neither_the_lease_nor_followers_get_ahead_of_the_leaders_state_machine() {
+    use crate::core::plant::{Plant, Plants};
+    let cases = [(Plants::NONE, (0, false)), (Plant::J1.into(), (1, false)), (Plant::J2.into(), (0, true))];
+    for (plants, (announced, has_lease)) in cases {
+        let mut leader = lending([300; 4]);
+        leader.set_pace(|config| config.plants = plants);
+        leader.lend_jobs(false);
+        acknowledged(&mut leader, &[1, 3]);
+        leader.read_by_lease(1100 * MS);
+        assert_eq!(leader.lease_until() > 0, has_lease, "{plants:?}");
+        leader.on_tick(1110 * MS);
+        assert!(drain(&mut leader).contains(&Action::CommitNotice { commit: op(announced) }), "{plants:?}");
+    }
+}
