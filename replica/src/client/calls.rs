@@ -293,11 +293,6 @@ impl Calls {
         }
     }
 
-    /// How many callers wait to be woken.
-    pub fn completed(&self) -> usize {
-        self.answered.len()
-    }
-
     /// Wakes whoever has an answer.
     pub fn wake_callers(&mut self) {
         hand_out(&mut self.answered);

@@ -180,7 +180,7 @@ impl LocalTransport {
         }
     }
 
-    pub(super) fn look_time(&self) -> Duration {
+    fn look_time(&self) -> Duration {
         Duration::from_nanos(self.0.busy_poll_ns.load(Ordering::Relaxed))
     }
 }

@@ -5,9 +5,8 @@
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use electrode::clock::gave_way;
 use electrode::types::View;
 
 use crate::client::calls::Calls;
@@ -18,10 +17,6 @@ use crate::machine::StateMachine;
 use crate::node::local::LocalTransport;
 use crate::node::status::StatusPublisher;
 use crate::wire::message::Packet;
-
-/// A step waits this long, at most, until its batch has this many requests of returning callers.
-const GATHER_TIME: Duration = Duration::from_micros(20);
-const GATHER_REQUESTS: usize = 32;
 
 /// The address of the node's own sessions.
 pub(crate) const NODE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
@@ -52,24 +47,13 @@ pub(crate) struct Local {
     view: Option<View>,
     /// The time of the current step. It is only read, and only updated, while calls are in flight.
     now: Instant,
-    /// Callers that got their responses and have not returned.
-    woken: usize,
 }
 
 impl Local {
     pub fn new(requests_max: usize) -> io::Result<Self> {
         let consumer = Consumer::new(requests_max)?;
         let (transport, replies) = (LocalTransport::new(consumer.queue.clone()), Packets::default());
-        Ok(Self {
-            transport,
-            consumer,
-            calls: None,
-            status: None,
-            replies,
-            view: None,
-            now: Instant::now(),
-            woken: 0,
-        })
+        Ok(Self { transport, consumer, calls: None, status: None, replies, view: None, now: Instant::now() })
     }
 
     pub fn begin_step(&mut self) {
@@ -85,40 +69,20 @@ impl Local {
 
     /// Takes what was submitted and runs the timers of the calls. Returns the numbers of requests and of packets.
     pub fn poll<M: StateMachine>(&mut self, replica: &mut Replica<M>, now: u64) -> (usize, usize) {
-        let mut counts = self.take(replica, now);
-        // A round costs as much as many requests, and callers that got their responses together tend to return together.
-        let mut has_grown = counts.0 > 0;
-        while (1..self.woken.min(GATHER_REQUESTS)).contains(&counts.0) && (has_grown || self.may_gather()) {
-            let (requests, packets) = self.take(replica, now);
-            (counts, has_grown) = ((counts.0 + requests, counts.1 + packets), requests > 0);
-        }
-        // Callers that have missed the batch are not waited for again.
-        self.woken = if counts.0 > 0 && !has_grown { 0 } else { self.woken.saturating_sub(counts.0) };
+        let (requests, packets) = self.consumer.take();
+        let counts = (requests.len(), packets.count());
+        packets.iter().for_each(|(slot, payload)| deliver(replica, now, address_of(slot), payload));
         let Some(calls) = &mut self.calls else { return counts };
+        if requests.len() > 0 && calls.deadline().is_none() {
+            self.now = Instant::now();
+        }
+        requests.for_each(|request| calls.begin(request, self.now));
         let view = replica.is_led().then(|| replica.view());
         if std::mem::replace(&mut self.view, view) != view && view.is_some() {
             calls.turn_to(replica.leader().index(), self.now);
         }
         calls.on_time(self.now);
         counts
-    }
-
-    fn take<M: StateMachine>(&mut self, replica: &mut Replica<M>, now: u64) -> (usize, usize) {
-        let (requests, packets) = self.consumer.take();
-        let counts = (requests.len(), packets.count());
-        packets.iter().for_each(|(slot, payload)| deliver(replica, now, address_of(slot), payload));
-        if let Some(calls) = &mut self.calls {
-            if requests.len() > 0 && calls.deadline().is_none() {
-                self.now = Instant::now();
-            }
-            requests.for_each(|request| calls.begin(request, self.now));
-        }
-        counts
-    }
-
-    /// Offers the CPU to the callers, unless the step has waited long enough for them.
-    fn may_gather(&self) -> bool {
-        self.now.elapsed() < GATHER_TIME.min(self.transport.look_time()) && !gave_way()
     }
 
     /// Passes a response to the node's own sessions. Returns whether it was for one of them.
@@ -138,7 +102,6 @@ impl Local {
 
     /// Wakes the clients that have responses.
     pub fn flush(&mut self) {
-        self.woken += self.calls.as_ref().map_or(0, Calls::completed);
         self.calls.iter_mut().for_each(Calls::wake_callers);
         self.transport.complete(&mut self.replies);
     }
