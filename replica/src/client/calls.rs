@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use electrode::abi::HEADER_BYTES;
 
+use super::busy_poll::BusyPoll;
 use super::handout::{Answer, hand_out};
 use super::packets::Packets;
 use super::queue::{Mode, Request, lock};
@@ -291,6 +292,11 @@ impl Calls {
         if self.outgoing.is_empty() {
             self.outgoing = sent;
         }
+    }
+
+    /// Passes the responses to a caller that busy-polls, if there is one.
+    pub fn offer_to(&mut self, busy_poll: &BusyPoll) {
+        busy_poll.offer(&mut self.answered);
     }
 
     /// Wakes whoever has an answer.

@@ -1,6 +1,7 @@
 //! Asking a group: one session is one request at a time, executed once whatever the network does.
 
 pub(crate) mod bell;
+mod busy_poll;
 mod call;
 pub(crate) mod calls;
 pub mod copy;

@@ -1,7 +1,9 @@
 //! The submission queue, through which the threads of a process reach the thread of a node or client.
 
 use std::collections::VecDeque;
+use std::future::poll_fn;
 use std::io;
+use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{JoinHandle, ThreadId};
 use std::time::Instant;
@@ -10,6 +12,7 @@ use electrode::types::View;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use super::bell::{Bell, Listener};
+use super::busy_poll::BusyPoll;
 use super::handout::Handed;
 use super::packets::Packets;
 use super::{Reason, Ticket, WriteError};
@@ -73,6 +76,7 @@ pub(crate) struct Queue {
     pending: Mutex<Pending>,
     permits: Arc<Semaphore>,
     pub bell: Bell,
+    pub busy_poll: BusyPoll,
 }
 
 impl Queue {
@@ -128,7 +132,15 @@ impl Queue {
 
     /// Waits for the response to an enqueued request.
     pub async fn response(&self, completion: oneshot::Receiver<Handed>) -> Result<Vec<u8>, WriteError> {
-        let (answer, others) = completion.await.map_err(|_| WriteError::Unknown(self.stop_reason()))?;
+        let completion = Mutex::new(completion);
+        let (mut polling, mut is_polling) =
+            (pin!(self.busy_poll.run(|| !lock(&completion).is_empty())), true);
+        let completed = poll_fn(|context| {
+            is_polling =
+                is_polling && lock(&completion).is_empty() && polling.as_mut().poll(context).is_pending();
+            Pin::new(&mut *lock(&completion)).poll(context)
+        });
+        let (answer, others) = completed.await.map_err(|_| WriteError::Unknown(self.stop_reason()))?;
         if let Some(others) = others {
             others.go_on();
         }
@@ -158,7 +170,12 @@ impl Consumer {
     /// Creates a queue that admits `requests_max` requests at a time. Further callers wait.
     pub fn new(requests_max: usize) -> io::Result<Self> {
         let permits = Arc::new(Semaphore::new(requests_max.clamp(1, Semaphore::MAX_PERMITS)));
-        let queue = Arc::new(Queue { pending: Mutex::default(), permits, bell: Bell::new()? });
+        let queue = Arc::new(Queue {
+            pending: Mutex::default(),
+            permits,
+            bell: Bell::new()?,
+            busy_poll: BusyPoll::new(),
+        });
         Ok(Self { queue, listener: Listener::default(), requests: Vec::new(), packets: Packets::default() })
     }
 

@@ -4,7 +4,7 @@
 //! their packets through a [`LocalClient`]. To a session that behaves like a socket: a full queue drops packets, and the session retries.
 
 use std::panic::{RefUnwindSafe, UnwindSafe};
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -37,8 +37,6 @@ struct Shared {
     replies: Mutex<Packets>,
     /// Wakes [`LocalTransport::hand_out`].
     replied: Notify,
-    /// How long a client busy-polls for a response.
-    busy_poll_ns: AtomicU64,
     slots: Mutex<Slots>,
     turn: OnceLock<Turn>,
     was_rung: AtomicBool,
@@ -67,7 +65,6 @@ impl LocalTransport {
             queue,
             replies: Mutex::default(),
             replied: Notify::new(),
-            busy_poll_ns: AtomicU64::new(0),
             slots: Mutex::default(),
             turn: OnceLock::new(),
             was_rung: AtomicBool::new(false),
@@ -76,7 +73,7 @@ impl LocalTransport {
     }
 
     pub(super) fn set_busy_poll(&self, time: Duration) {
-        self.0.busy_poll_ns.store(u64::try_from(time.as_nanos()).unwrap_or(u64::MAX), Ordering::Relaxed);
+        self.0.queue.busy_poll.set_slice(time);
     }
 
     /// Moves the replica's responses to the completion queue.
@@ -181,7 +178,7 @@ impl LocalTransport {
     }
 
     fn look_time(&self) -> Duration {
-        Duration::from_nanos(self.0.busy_poll_ns.load(Ordering::Relaxed))
+        self.0.queue.busy_poll.slice()
     }
 }
 

@@ -102,7 +102,10 @@ impl Local {
 
     /// Wakes the clients that have responses.
     pub fn flush(&mut self) {
-        self.calls.iter_mut().for_each(Calls::wake_callers);
+        if let Some(calls) = &mut self.calls {
+            calls.offer_to(&self.consumer.queue.busy_poll);
+            calls.wake_callers();
+        }
         self.transport.complete(&mut self.replies);
     }
 

@@ -1,0 +1,138 @@
+//! Lets one caller at a time busy-poll for the responses of all.
+//!
+//! Waking a thread on an idle CPU takes about as long as a round over the fast path, and much of that time is the waker's. A caller that
+//! stays awake spares the node's thread this, and wakes the other callers from within their runtime.
+
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+
+use tokio::sync::Semaphore;
+
+use super::handout::{Answer, hand_out};
+use super::queue::{Request, lock};
+
+/// A call polls for this many slices of the configured time. Its runtime's other tasks run before each.
+const SLICES: u32 = 4;
+/// Where responses take longer than all slices, one call in about this many still tries.
+const BACKOFF_CALLS_MAX: u32 = 1024;
+
+#[derive(Debug)]
+pub(crate) struct BusyPoll {
+    slice_ns: AtomicU64,
+    poller: Semaphore,
+    /// `Some` only within a slice, so a caller that is suspended or dropped holds no responses.
+    responses: Mutex<Option<Vec<(Request, Answer)>>>,
+    backoff_calls: AtomicU32,
+    calls_to_skip: AtomicU32,
+}
+
+impl BusyPoll {
+    pub fn new() -> Self {
+        let (slice_ns, responses, backoff_calls, calls_to_skip) = Default::default();
+        Self { slice_ns, poller: Semaphore::new(1), responses, backoff_calls, calls_to_skip }
+    }
+
+    pub fn slice(&self) -> Duration {
+        Duration::from_nanos(self.slice_ns.load(Relaxed))
+    }
+
+    pub fn set_slice(&self, time: Duration) {
+        self.slice_ns.store(u64::try_from(time.as_nanos()).unwrap_or(u64::MAX), Relaxed);
+    }
+
+    /// Moves responses to the caller that is polling, if there is one.
+    pub fn offer(&self, answered: &mut Vec<(Request, Answer)>) {
+        if !answered.is_empty()
+            && let Some(responses) = &mut *lock(&self.responses)
+        {
+            responses.append(answered);
+        }
+    }
+
+    /// Polls until `is_done` or the time is up. Returns at once if another caller polls, or if polling has been useless lately.
+    ///
+    /// A call that blocks a tokio thread never resumes from a yield, so the caller must wait for its response at the same time.
+    pub async fn run(&self, is_done: impl Fn() -> bool) {
+        let slice = self.slice();
+        if slice.is_zero()
+            || self.calls_to_skip.fetch_update(Relaxed, Relaxed, |calls| calls.checked_sub(1)).is_ok()
+        {
+            return;
+        }
+        let Ok(permit) = self.poller.try_acquire() else { return };
+        let mut wasted = Duration::ZERO;
+        for _ in 0..SLICES {
+            tokio::task::yield_now().await;
+            let start = Instant::now();
+            *lock(&self.responses) = Some(Vec::new());
+            while lock(&self.responses).as_ref().is_some_and(Vec::is_empty)
+                && !is_done()
+                && start.elapsed() < slice
+            {
+                std::thread::yield_now();
+            }
+            let mut responses = lock(&self.responses).take().unwrap_or_default();
+            wasted += start.elapsed();
+            let is_late = wasted >= slice * SLICES;
+            if is_late || !responses.is_empty() || is_done() {
+                let backoff = self.backoff_calls.load(Relaxed);
+                let backoff = if is_late { (2 * backoff + 1).min(BACKOFF_CALLS_MAX) } else { backoff / 2 };
+                self.backoff_calls.store(backoff, Relaxed);
+                self.calls_to_skip.store(if is_late { backoff } else { 0 }, Relaxed);
+                // One of these callers polls next.
+                drop(permit);
+                return hand_out(&mut responses);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+    use std::task::{Context, Waker};
+
+    use super::super::queue::{Consumer, Mode};
+    use super::*;
+    use crate::machine::Verb;
+
+    #[test]
+    fn the_polling_caller_completes_other_calls_and_holds_none_while_suspended() {
+        let mut consumer = Consumer::new(2).unwrap();
+        let queue = consumer.queue.clone();
+        queue.busy_poll.set_slice(Duration::from_secs(60));
+        let mut other =
+            pollster::block_on(queue.enqueue(Verb::Write, Vec::new(), Mode::Independent)).unwrap();
+        let mut call = pin!(queue.clone().submit(Verb::Write, Vec::new(), None));
+        assert!(call.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+        let mut answered: Vec<_> = consumer.take().0.zip([Ok(vec![1]), Ok(vec![2])]).collect();
+        queue.busy_poll.offer(&mut answered);
+        assert_eq!(answered.len(), 2);
+        std::thread::scope(|scope| {
+            scope.spawn(|| assert_eq!(pollster::block_on(call), Ok(vec![2])));
+            while !answered.is_empty() {
+                queue.busy_poll.offer(&mut answered);
+            }
+        });
+        assert_eq!(other.try_recv().unwrap().0, Ok(vec![1]));
+    }
+
+    #[test]
+    fn slow_responses_make_polling_rare() {
+        let (busy_poll, checks) = (BusyPoll::new(), AtomicU32::new(0));
+        busy_poll.set_slice(Duration::from_nanos(1));
+        (0..5000)
+            .for_each(|_| pollster::block_on(busy_poll.run(|| checks.fetch_add(1, Relaxed) == u32::MAX)));
+        assert!((1..200).contains(&checks.into_inner()));
+    }
+
+    #[test]
+    fn a_call_that_blocks_a_tokio_thread_completes() {
+        let node =
+            crate::RawNode::builder(crate::Group::loopback(1).unwrap(), 0, crate::test_store::Store::default);
+        let (node, runtime) =
+            (node.start().unwrap(), tokio::runtime::Builder::new_current_thread().build().unwrap());
+        runtime.block_on(async { node.write(crate::core::tests::set("v")).wait() }).unwrap();
+    }
+}
