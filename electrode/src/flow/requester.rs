@@ -48,6 +48,7 @@ pub struct Requester {
     timeouts: u32,
     /// The number of the last probe, until a request that was sent only once gets a response.
     probe: Option<u64>,
+    ack_elicited_at: u64,
 }
 
 impl Requester {
@@ -68,6 +69,7 @@ impl Requester {
             timer_start: 0,
             timeouts: 0,
             probe: None,
+            ack_elicited_at: 0,
         }
     }
 
@@ -175,6 +177,12 @@ impl Requester {
         (self.timer_start, self.timeouts) = (now, 0);
     }
 
+    /// For cumulative acks: the caller has sent a probe, whose ack may cover earlier requests whose own acks were lost. The time before the
+    /// probe then does not count as their round trip.
+    pub fn on_ack_elicited(&mut self, now: u64) {
+        self.ack_elicited_at = now;
+    }
+
     /// A response holds these positions. Returns whether it adds to an open request, in which case the caller must keep it.
     pub fn on_received(&mut self, now: u64, range: Range<u64>) -> bool {
         let (mut position, mut is_useful) = (range.start, false);
@@ -212,7 +220,9 @@ impl Requester {
         self.withdraw(end);
         let Some(done) = self.open.remove(&end) else { return };
         if !done.is_ambiguous {
-            self.rtt.record(now.saturating_sub(done.sent_at));
+            let [longest, shortest] =
+                [done.sent_at, done.sent_at.max(self.ack_elicited_at)].map(|at| now.saturating_sub(at));
+            self.rtt.record(self.rtt.smoothed_ns().unwrap_or(longest).clamp(shortest, longest));
             self.answered = self.answered.max(done.number);
         }
         // Two requests must fit, because the oldest one may be repeated every time, and then gives no sample.

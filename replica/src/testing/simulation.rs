@@ -231,8 +231,6 @@ fn fault_profile(rng: &mut Rng, duration: Duration) -> Weather {
         batch_one: false,
         fsync_ns_max: drawn.fsync_ns_max.min(MS / 2),
         encode_ns_max: drawn.encode_ns_max.min(20 * MS),
-        // This also caps the backoff of large uploads, which could otherwise outlast the time allowed for convergence.
-        patience_ms: 150,
         authenticated: false,
         grows: false,
         gone_every_ns: 0,

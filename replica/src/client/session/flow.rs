@@ -118,6 +118,11 @@ impl Flow {
         Some(self.offset(block.start)..self.offset(block.end))
     }
 
+    /// A timer has caused a transmission, whose ack also covers the blocks before it.
+    pub fn on_ack_elicited(&mut self, now: Instant) {
+        self.requester.on_ack_elicited(nanos(now - self.origin));
+    }
+
     /// These bytes have reached their destination. Returns whether that is news.
     pub fn on_delivered(&mut self, group: &Group, bytes: Range<usize>, now: Instant) -> bool {
         let positions = self.position(bytes.start)..self.position(bytes.end);

@@ -59,7 +59,7 @@ impl<C> Session<C> {
         if let Some(download) = &mut self.download {
             download.poll(group, now);
         } else if let Some(upload) = &mut self.upload {
-            upload.poll(group, now);
+            upload.on_deadline(group, now);
         }
         self.flush(group, now)
     }

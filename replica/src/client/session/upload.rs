@@ -87,6 +87,7 @@ impl Upload {
     pub fn retry(&mut self, group: &Group, target: usize, in_doubt: bool, now: Instant) {
         let total = self.command.len();
         self.pause();
+        self.flow.iter_mut().for_each(|flow| flow.on_ack_elicited(now));
         if in_doubt {
             self.blocks.push(total - 1..total);
         } else if window_end(total, 0, self.payload_bytes) == total {
@@ -130,8 +131,9 @@ impl Upload {
                 is_news |= flow.on_delivered(group, range.start..end, now);
             }
         }
-        let resumes =
-            is_selective && have == self.acked && self.flow.as_ref().and_then(Flow::deadline).is_some();
+        // A leader discards fragments at a view change, and this flow would never repeat those that were acknowledged.
+        let can_finish = |flow: &Flow| flow.deadline().is_some() && flow.delivered() <= have;
+        let resumes = is_selective && have == self.acked && self.flow.as_ref().is_some_and(can_finish);
         if (is_news || resumes) && have != total - 1 {
             (self.acked, self.is_paused) = (self.acked.max(have), false);
             self.poll(group, now);
@@ -149,13 +151,18 @@ impl Upload {
         }
     }
 
-    /// When to call [`Self::poll`] if no ack arrives.
+    /// When to call [`Self::on_deadline`] if no ack arrives.
     pub fn deadline(&self) -> Option<Instant> {
         self.flow.as_ref().filter(|_| !self.is_paused)?.deadline()
     }
 
+    pub fn on_deadline(&mut self, group: &Group, now: Instant) {
+        self.flow.iter_mut().for_each(|flow| flow.on_ack_elicited(now));
+        self.poll(group, now);
+    }
+
     /// Queues what the window allows.
-    pub fn poll(&mut self, group: &Group, now: Instant) {
+    fn poll(&mut self, group: &Group, now: Instant) {
         let Some(flow) = &mut self.flow else { return };
         let fragment_bytes = self.payload_bytes - PART_HEADER_BYTES;
         while let Some(block) = flow.next_block(group, BLOCK_FRAGMENTS, fragment_bytes, now) {
