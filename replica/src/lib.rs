@@ -14,6 +14,7 @@
 //! | [`Membership`] | membership changes and disaster recovery |
 //! | [`BackupSource`], [`Backup`], [`Builder::restore`] | take, inspect and restore backups |
 //! | [`StateMachine`], [`RawNode`], [`RawClient`] | the byte-level interface, for your own encoding |
+//! | [`DiskStateMachine`], [`RawNode::on_disk`] | state that lives in files, such as an embedded database |
 //! | [`testing`] | check determinism and cache invalidation; simulate a cluster with faults |
 
 mod app;
@@ -29,6 +30,7 @@ mod machine;
 mod machine_id;
 #[doc(hidden)]
 pub mod node;
+mod on_disk;
 mod packed;
 mod plain;
 #[cfg(feature = "simulation")]
@@ -56,5 +58,6 @@ pub use node::driver::{DriverError, Notice, Remedy};
 pub use node::opening::OpenError;
 pub use node::{Admin, Health, NotSafe, Probes, ReloadError, TransferError};
 pub use node::{Builder, Group, Node, RawNode, Role, Status, Stopped, Watch};
+pub use on_disk::{Batch, DiskStateMachine, MachineError, OnDisk};
 pub use storage::StorageError;
 pub use wire::log_report::{LogReport, LogState};

@@ -192,9 +192,15 @@ pub trait StateMachine: Send + 'static {
         crate::machine_id::UNNAMED.into()
     }
 
-    /// The [`App`](crate::App) inside its adapter.
+    /// The [`App`](crate::App) or [`DiskStateMachine`](crate::DiskStateMachine) inside its adapter.
     #[doc(hidden)]
     fn app_state(&self) -> Option<&dyn Any> {
+        None
+    }
+
+    /// The adapter of a [`DiskStateMachine`](crate::DiskStateMachine), if this is one.
+    #[doc(hidden)]
+    fn as_on_disk(&mut self) -> Option<&mut crate::OnDisk> {
         None
     }
 
@@ -444,6 +450,10 @@ impl StateMachine for Box<dyn StateMachine> {
 
     fn app_state(&self) -> Option<&dyn Any> {
         (**self).app_state()
+    }
+
+    fn as_on_disk(&mut self) -> Option<&mut crate::OnDisk> {
+        (**self).as_on_disk()
     }
 
     fn image(&self) -> Image {

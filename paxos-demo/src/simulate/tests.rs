@@ -127,10 +127,7 @@ fn slow_state_machines_break_no_rule() {
 
 #[test]
 fn planted_bugs_are_noticed() {
-    for plant in Plant::ALL
-        .iter()
-        .filter(|plant| !plant.needs_story() && !plant.needs_slow_machine() && !plant.needs_unit_test())
-    {
+    for plant in Plant::ALL.iter().filter(|plant| !plant.needs_story() && !plant.needs_unit_test()) {
         let setting = Setting { plants: (*plant).into(), ..Setting::default() };
         let recorded = RECORDED_SEEDS.iter().find(|(recorded, ..)| recorded == plant);
         let (_, seed, first) = recorded.unwrap_or_else(|| panic!("{plant} is missing from RECORDED_SEEDS"));

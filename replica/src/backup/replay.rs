@@ -1,5 +1,7 @@
 //! Rebuilds the state from the data directory of a stopped member.
 
+use std::path::Path;
+
 use electrode::types::OpNumber;
 
 use super::BackupError;
@@ -13,6 +15,7 @@ use crate::wire::batch;
 /// Applies the whole log, because only a quorum could tell which of its last ops are committed. Returns the state and its last op.
 pub(super) fn replay<M: StateMachine>(
     machine: M,
+    dir: &Path,
     (snapshot, log): Salvaged,
 ) -> Result<(Service<M>, OpNumber), BackupError> {
     let (mut service, mut applied) = match snapshot {
@@ -28,6 +31,9 @@ pub(super) fn replay<M: StateMachine>(
         None => (Service::of(machine, CLIENT_SESSIONS_MAX), OpNumber(0)),
     };
     let failed = |op: OpNumber, reason: String| BackupError::Replay { op: op.0, reason };
+    if let Some(machine) = service.on_disk() {
+        machine.open_copy(dir).map_err(|error| failed(applied.next(), error.to_string()))?;
+    }
     for logged in log {
         let (time_ms, entries) =
             batch::open(&logged.payload).map_err(|error| failed(logged.first, error.to_string()))?;

@@ -65,10 +65,15 @@ impl Restore {
     ) -> Result<(Service<M>, OpNumber), BackupError> {
         let Backup { path, file, summary } = &self.backup;
         let (mut service, op) = (self.backup.load_service(machine)?, OpNumber(summary.op));
-        let membership = service.take_membership();
+        let (op, membership) = (service.skip_replay(op), service.take_membership());
         stored.past.be_of(self.cluster_id());
         stored.storage.save_past(&stored.past)?;
-        if durable && stored.snapshot.is_none() {
+        if let Some(machine) = service.durable_machine() {
+            machine.keep_files();
+            let checkpoint = service.checkpoint(op).map_err(std::io::Error::other);
+            let bytes = checkpoint.map_err(BackupError::io("sync the state machine"))?.encode();
+            stored.storage.install(View(0), OpNumber(0), Some((op, bytes)), &[])?;
+        } else if durable && stored.snapshot.is_none() {
             let (mut staged, open) =
                 (stored.storage.snapshot_staging().begin(), || encoded::from_start(file));
             encoded::copy_without_membership(open, summary.total_bytes, &membership, |part| {

@@ -96,7 +96,7 @@ impl BackupSource {
     /// **Writes that the member missed are absent**, and its last ops may never have been acknowledged.
     ///
     /// Pass `kernel_logs` if the member ran with [`Builder::kernel_logs`](crate::Builder::kernel_logs). This call holds the stored
-    /// snapshot and log in memory.
+    /// snapshot and log in memory. For a machine on disk, pass [`OnDisk::temporary`](crate::OnDisk::temporary), which copies its files.
     ///
     /// # Errors
     ///
@@ -117,7 +117,7 @@ impl BackupSource {
         if snapshot.is_none() && log.is_empty() && !warnings.is_empty() {
             return Err(BackupError::Replay { op: 1, reason: warnings.join("; ") });
         }
-        let (service, op) = replay(machine, (snapshot, log))?;
+        let (service, op) = replay(machine, dir.as_ref(), (snapshot, log))?;
         let snapshot = Box::new(service.snapshot(op));
         Ok(Self::new(id, State::Replayed { snapshot, _machine: Box::new(service.into_machine()) }, warnings))
     }

@@ -367,7 +367,7 @@ pub enum Fatal {
     },
     /// The state machine cannot read a command that the group has committed.
     #[error(
-        "op {op} cannot be applied here: {reason}. Does this member run an older version of the application?"
+        "op {op} cannot be applied here: {reason}. Does this member run an older version of the application, or has its disk failed?"
     )]
     Halted {
         /// The op.

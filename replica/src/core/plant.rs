@@ -92,12 +92,13 @@ plants! {
     T1, "L15", "a new leader stamps writes with the time of the last batch, however old";
     T2, "L17", "only client traffic reclaims expired keys";
     V3, "M9", "in a story only: a voter is removed for good without being demoted first";
-    J1, "L18", "with a slow state machine only: the leader announces commits that it has not applied";
-    J2, "L18", "with a slow state machine only: a lease starts before the inherited ops are applied";
+    J1, "L18", "unit test only: the leader announces commits that it has not applied";
+    J2, "L18", "unit test only: a lease starts before the inherited ops are applied";
     W1, "W1", "unit test only: an ordered write is admitted before its predecessor";
     W2, "W2", "unit test only: a fenced write is admitted in any view";
     W3, "W2", "unit test only: a write is reported as fenced before the new view has applied an op";
     R1, "D14", "unit test only: a restored member admits an initial voter that lacks the backup";
+    J3, "D15", "unit test only: a state machine on disk applies ops that its member has not stored";
 }
 
 impl Plant {
@@ -106,14 +107,9 @@ impl Plant {
         matches!(self, Self::S1 | Self::S2 | Self::S3 | Self::S4 | Self::S5 | Self::V1 | Self::V2 | Self::V3)
     }
 
-    /// Whether it takes a state machine that lags behind the commits, which no seed draws.
-    pub fn needs_slow_machine(self) -> bool {
-        matches!(self, Self::J1 | Self::J2)
-    }
-
-    /// Whether it concerns writers or backups, which the simulator does not use.
+    /// Whether it concerns writers, backups, or state machines that are slow or on disk, which no seed draws.
     pub fn needs_unit_test(self) -> bool {
-        matches!(self, Self::W1 | Self::W2 | Self::W3 | Self::R1)
+        matches!(self, Self::J1 | Self::J2 | Self::W1 | Self::W2 | Self::W3 | Self::R1 | Self::J3)
     }
 
     /// Whether it is in the model of the kernel's side or in how that outlives its process, and not in what ships:
@@ -184,7 +180,7 @@ mod tests {
             let one = Plants::from(*plant);
             assert_eq!(Plant::ALL.iter().filter(|p| one.has(**p)).collect::<Vec<_>>(), [plant]);
         }
-        assert_eq!(Plant::ALL.len(), 61);
+        assert_eq!(Plant::ALL.len(), 62);
         assert!("A10".parse::<Plant>().is_err());
     }
 }

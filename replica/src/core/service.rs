@@ -7,8 +7,9 @@ use crate::core::snapshot::{self, Restored, Snapshot, SnapshotError};
 use crate::core::trail::Trail;
 use crate::digest::{Chain, Digest};
 use crate::machine::{
-    ANSWER_BYTES_MAX, At, Changes, Ground, Halt, LONG_ANSWER_BYTES_MAX, StateMachine, begin_op,
+    ANSWER_BYTES_MAX, At, Changes, Ground, Halt, Image, LONG_ANSWER_BYTES_MAX, StateMachine, begin_op,
 };
+use crate::on_disk::{MachineError, OnDisk};
 use crate::wire::batch::BatchEntry;
 use crate::wire::place::Places;
 use crate::wire::voters::Electorate;
@@ -148,13 +149,42 @@ impl<M: StateMachine> Service<M> {
     /// A copy of the state; `applied` is the last op that was applied. Takes about a millisecond, however
     /// much is stored.
     pub fn snapshot(&self, applied: OpNumber) -> Snapshot {
+        self.snapshot_with(applied, self.machine.image())
+    }
+
+    /// The snapshot for this member's storage. A machine on disk syncs its files instead of writing them again (D15).
+    pub(crate) fn checkpoint(&mut self, applied: OpNumber) -> Result<Snapshot, MachineError> {
+        let image = match self.durable_machine() {
+            Some(machine) => machine.checkpoint()?,
+            None => self.machine.image(),
+        };
+        Ok(self.snapshot_with(applied, image))
+    }
+
+    pub(crate) fn on_disk(&mut self) -> Option<&mut OnDisk> {
+        self.machine.as_on_disk()
+    }
+
+    /// The machine, if a restart continues from its own files.
+    pub(crate) fn durable_machine(&mut self) -> Option<&mut OnDisk> {
+        self.on_disk().filter(|machine| machine.is_durable())
+    }
+
+    /// Returns the op with which a group starts from the backup of `op`. A machine on disk was ahead of that if it was replaying its log.
+    pub(crate) fn skip_replay(&mut self, op: OpNumber) -> OpNumber {
+        let op = self.on_disk().map_or(op, |machine| OpNumber(machine.skip_replay()));
+        self.trail = Trail::new(op, fingerprint(self.history, &self.machine));
+        op
+    }
+
+    fn snapshot_with(&self, applied: OpNumber, image: Image) -> Snapshot {
         Snapshot {
             op: applied,
             clock_ms: self.clock_ms,
             history: self.history,
             contents: self.machine.stats().digest,
             machine_tag: crate::machine_id::snapshot_tag(&self.machine.machine_id()),
-            image: self.machine.image(),
+            image,
             sessions: self.clients.snapshot(),
             voters: self.voters,
             places: self.places.clone(),

@@ -122,13 +122,14 @@ impl<M: StateMachine> Replica<M> {
             }
         };
         let state = State::new(&config, views.map(|(view, normal)| (config.past.recovers_in(view), normal)));
-        let ctx = Context::new(now, config);
+        let mut ctx = Context::new(now, config);
         let machine = machines.make();
         let restorer = Restorer::new(machines, &machine);
+        let service = Service::of(machine, ctx.config.client_sessions_max);
         let mut replica = Self {
             peers: Peers::new(&ctx, views.is_none()),
             handshake: Handshake::new(&ctx, views.is_some()),
-            executor: Executor::new(Service::of(machine, ctx.config.client_sessions_max)),
+            executor: Executor::new(&mut ctx, service),
             backlog: Default::default(),
             deferred: Default::default(),
             leader: Leader::new(&ctx, &state),

@@ -56,6 +56,7 @@ use crate::core::{About, Fatal, Replica};
 use crate::machine::StateMachine;
 use crate::node::process::Leaving;
 use crate::node::vitals::Monitor;
+use crate::on_disk::Directories;
 use crate::storage::encoder::{Encoder, ThreadEncoder};
 use crate::storage::{KernelLog, Storage, StorageError};
 
@@ -107,6 +108,7 @@ pub struct Driver<M> {
     /// The least log between two snapshots, if their interval grows with the state.
     snapshot_bytes_min: Option<u64>,
     kernel_log: Option<KernelLog>,
+    pub(super) state_dirs: Option<Arc<Directories>>,
     encoder: Box<dyn Encoder>,
     inbox: Inbox,
     diagnostics: Diagnostics,
@@ -156,6 +158,7 @@ impl<M: StateMachine> Driver<M> {
             saving: Saving::default(),
             snapshot_bytes_min: None,
             kernel_log: None,
+            state_dirs: None,
             encoder: Box::new(ThreadEncoder::default()),
             inbox,
             diagnostics: Diagnostics::default(),
@@ -392,6 +395,7 @@ impl<M: StateMachine> Driver<M> {
             let progress = self.storage.poll()?;
             self.replica.on_durable(now, progress.durable);
             self.replica.on_snapshot_stored(progress.snapshot);
+            self.state_dirs.iter().for_each(|dirs| dirs.on_checkpoint_stored(progress.snapshot.0));
             self.update_snapshot_interval();
             self.diagnostics.check_disk(
                 now,

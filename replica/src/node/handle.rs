@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::marker::PhantomData;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, mpsc};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -25,8 +25,10 @@ use crate::app::{App, Typed};
 use crate::client::calls::Calls;
 use crate::client::queue::{join, lock};
 use crate::client::{Call, Reason, Ticket, WriteError, Writer, session, verbs};
+use crate::config::Durability;
 use crate::config::group::Group;
 use crate::machine::{Maker, StateMachine, Verb};
+use crate::on_disk::{DiskStateMachine, MachineError, OnDisk};
 
 /// The options of a [`Builder`] that take effect after the replica is open.
 #[derive(Default)]
@@ -245,6 +247,24 @@ impl RawNode {
     ) -> Builder<Self> {
         let launch = |opened, options, clients| Self::launch(Maker::new(machine), opened, options, clients);
         Builder::with_launcher(group, id, Some(Box::new(launch)))
+    }
+
+    /// Returns a builder for a member whose state lives in files. `open` gets a subdirectory of the [data directory](Builder::data_dir),
+    /// which is empty at first. It is called at the start, and after each [restore](DiskStateMachine::restore).
+    ///
+    /// With durability `disk`, a restart continues from those files. With `memory`, it discards them and fetches the state. Durability
+    /// `process` is refused, because a power cut could remove ops from all logs that remain in the files.
+    pub fn on_disk<M: DiskStateMachine>(
+        group: Group,
+        id: u8,
+        open: impl Fn(&Path) -> Result<M, MachineError> + Send + Sync + 'static,
+    ) -> Builder<Self> {
+        let launch = |opened: Opened, options, clients| {
+            let dir = opened.data_dir.clone().ok_or(OpenError::OnDiskSettings)?;
+            let machines = OnDisk::maker(dir, opened.group.durability == Durability::Disk, open);
+            Self::launch_boxed(Maker::new(move || Box::new(machines.make()) as _), opened, options, clients)
+        };
+        Builder { is_on_disk: true, ..Builder::with_launcher(group, id, Some(Box::new(launch))) }
     }
 
     /// Not generic, so that all applications share one copy of the replica. A debug build compiles it once, with this crate. Other

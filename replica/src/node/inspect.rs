@@ -131,7 +131,7 @@ impl<A: App> Node<A> {
 /// Local reads without encoding. They fail with [`Reason::Refused`] unless `M` is the type of the node's state machine.
 impl RawNode {
     /// See [`Node::inspect`].
-    pub fn inspect<M: StateMachine, T: Send + 'static>(
+    pub fn inspect<M: 'static, T: Send + 'static>(
         &self,
         read: impl FnOnce(&M) -> T + Send + 'static,
     ) -> Call<T, Reason> {
@@ -139,7 +139,7 @@ impl RawNode {
     }
 
     /// See [`Node::wait_until`].
-    pub fn wait_until<M: StateMachine, T: Send + 'static>(
+    pub fn wait_until<M: 'static, T: Send + 'static>(
         &self,
         check: impl FnMut(&M) -> Option<T> + Send + 'static,
     ) -> Call<T, Reason> {

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use electrode::auth::Keys;
@@ -21,6 +22,7 @@ use crate::core::service::Service;
 use crate::core::snapshot::encoded::ReadParts;
 use crate::core::{CLIENT_SESSIONS_MAX, Memory, ReplicaConfig, StartError};
 use crate::machine::{Maker, StateMachine};
+use crate::on_disk::{CHECKPOINT_BYTES, MachineError};
 use crate::storage::{self, Empty, MemoryStorage, StorageError};
 
 /// Why a member cannot start.
@@ -59,6 +61,17 @@ pub enum OpenError {
     /// The member cannot be [restored](Builder::restore) from a backup.
     #[error(transparent)]
     Restore(#[from] BackupError),
+    /// The files of a [`DiskStateMachine`](crate::DiskStateMachine) cannot be opened, or do not match the log.
+    #[error("cannot open the state machine in {}: {source}", dir.display())]
+    StateMachine {
+        /// The data directory.
+        dir: PathBuf,
+        /// The cause.
+        source: MachineError,
+    },
+    /// A [`DiskStateMachine`](crate::DiskStateMachine) cannot run with these settings.
+    #[error("a state machine on disk needs a data directory, and durability `disk` or `memory`")]
+    OnDiskSettings,
 }
 
 /// Answers that a leader's kernel can give by itself.
@@ -89,6 +102,9 @@ impl<N> Builder<N> {
         let (members, id) = (self.group.replicas.len(), ReplicaId(self.id));
         if id.index() >= members {
             return Err(OpenError::NoSuchMember { id: self.id, members });
+        }
+        if self.is_on_disk && (self.data_dir.is_none() || self.group.durability == Durability::Process) {
+            return Err(OpenError::OnDiskSettings);
         }
         let key_file = self.keys.as_mut().map(KeySource::read).transpose()?;
         let restore = match &self.backup {
@@ -210,19 +226,31 @@ impl Opened {
             restore,
             mut endpoint,
         } = self;
-        let machine = machines.make();
+        let mut machine = machines.make();
         if let Some(dir) = data_dir.as_ref().filter(|_| !stored.first_life) {
             storage::check_machine(dir, &machine, &stored.log)?;
         }
         let durable = group.durability != Durability::Memory;
-        let loaded = match restore {
+        // A repeated restore continues from the files that its checkpoint names.
+        let has_files = stored.snapshot.is_some() && machine.as_on_disk().is_some();
+        let mut loaded = match restore.filter(|_| !has_files) {
             Some(restore) => Some(restore.install(machines.make(), &mut stored, durable)?),
             None => load_snapshot(&mut stored, &machines, data_dir.clone().unwrap_or_default())?,
         };
+        let mut state_dirs = None;
+        if let Some(machine) = loaded.as_mut().map_or(machine.as_on_disk(), |(service, _)| service.on_disk())
+        {
+            let dir = data_dir.clone().unwrap_or_default();
+            machine.open().map_err(|source| OpenError::StateMachine { dir, source })?;
+            state_dirs = machine.is_durable().then(|| Arc::clone(machine.directories()));
+        }
         let storage::Opened { storage, first_life, persisted, past, log, kernel_log, .. } = stored;
         let machine_id = machine.machine_id();
         let machines = machines.starting_with(machine);
         let mut config = replica_config(&group, id, persisted.incarnation);
+        if state_dirs.is_some() {
+            config.snapshot_bytes = CHECKPOINT_BYTES;
+        }
         config.born = persisted.born;
         config.met.clone_from(&persisted.met);
         config.past = past;
@@ -254,6 +282,7 @@ impl Opened {
             // A full disk must not stop a member in `memory` mode. The next start tries again.
             driver.warn(&format!("cannot record the state machine in the data directory: {error}"));
         }
+        driver.state_dirs = state_dirs;
         driver.renew_from(keys);
         driver.close_with(kernel_log);
         driver.scale_snapshot_interval();

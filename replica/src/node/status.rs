@@ -71,7 +71,8 @@ impl Watch {
         Some(Status { applied, ..self.status.borrow_and_update().clone() })
     }
 
-    pub(super) fn current(&self) -> Status {
+    /// Returns the current status without waiting.
+    pub fn current(&self) -> Status {
         Status { applied: self.applied.load(Ordering::Relaxed), ..self.status.borrow().clone() }
     }
 }

@@ -10,6 +10,7 @@ mod kernel;
 mod life;
 mod local_reads;
 mod nothing_left;
+mod on_disk;
 #[cfg(feature = "ebpf")]
 #[path = "../../../paxos-demo/tests/common/privileged.rs"]
 mod privileged;

@@ -55,6 +55,8 @@ pub struct Results {
     pub reads: Vec<(Read, Option<Range<usize>>)>,
     pub bytes: Vec<u8>,
     pub snapshots: Vec<(SnapshotRequest, Snapshot)>,
+    /// What a machine on disk has added to its records.
+    pub record_bytes: u64,
     pub cluster_id: Option<u64>,
     pub failure: Option<Fatal>,
 }
@@ -119,10 +121,16 @@ impl<M: StateMachine> Job<M> {
         self.call.set(MachineCall::Snapshot);
         self.retired = None;
         for request in self.snapshots.drain(..) {
-            self.results.snapshots.push((request, self.service.snapshot(self.applied)));
+            match take_snapshot(&mut self.service, self.applied, request.in_parts) {
+                Ok(snapshot) => self.results.snapshots.push((request, snapshot)),
+                Err(fatal) => self.results.failure = Some(fatal),
+            }
         }
         self.reads_first ^= true;
         for reads in [self.reads_first, !self.reads_first] {
+            if self.results.failure.is_some() {
+                return;
+            }
             if reads { self.read(may_continue) } else { self.apply(may_continue) }
         }
     }
@@ -154,7 +162,16 @@ impl<M: StateMachine> Job<M> {
         {
             self.results.failure = self.apply_batch(&batch, may_continue).err();
             if self.applied < batch.last || self.results.failure.is_some() {
-                return self.batches.push_front(batch);
+                self.batches.push_front(batch);
+                break;
+            }
+        }
+        if let Some(machine) = self.service.on_disk().filter(|_| self.results.failure.is_none()) {
+            match machine.end_batch() {
+                Ok(bytes) => self.results.record_bytes += bytes,
+                Err(error) => {
+                    self.results.failure = Some(Fatal::Halted { op: self.applied, reason: error.to_string() })
+                }
             }
         }
     }
@@ -195,6 +212,18 @@ impl<M: StateMachine> Job<M> {
         }
         if self.applied < last.min(self.commit) { Err(malformed(BatchFlaw::Count)) } else { Ok(()) }
     }
+}
+
+/// A snapshot `in_parts` is for a peer or a backup, and any other is for the storage.
+fn take_snapshot(
+    service: &mut Service<impl StateMachine>,
+    op: OpNumber,
+    in_parts: bool,
+) -> Result<Snapshot, Fatal> {
+    if in_parts {
+        return Ok(service.snapshot(op));
+    }
+    service.checkpoint(op).map_err(|error| Fatal::Halted { op, reason: error.to_string() })
 }
 
 #[inline]

@@ -13,6 +13,7 @@ use electrode::types::OpNumber;
 use super::action::Action;
 use super::context::Context;
 use super::news::MachineCall;
+use super::plant::Plant;
 use super::service::Service;
 use super::sessions::Caller;
 use super::snapshot::Snapshot;
@@ -57,13 +58,25 @@ pub struct Executor<M> {
     snapshots: Vec<SnapshotRequest>,
     /// A restored state that waits for the running job to end.
     replacement: Option<Service<M>>,
+    /// The machine's files must not get ahead of the stored log (D15).
+    waits_for_storage: bool,
 }
 
 impl<M: StateMachine> Executor<M> {
-    pub fn new(service: Service<M>) -> Self {
+    pub fn new(ctx: &mut Context, mut service: Service<M>) -> Self {
+        let is_on_disk = service.durable_machine().is_some();
+        // Only jobs take checkpoints.
+        ctx.lends_jobs |= is_on_disk;
+        let waits_for_storage = is_on_disk && !ctx.planted(Plant::J3);
         let job = Box::new(Job::new(service));
         let (summary, snapshots, replacement) = Default::default();
-        Self { call: job.call.clone(), job: Some(job), summary, snapshots, replacement }
+        Self { call: job.call.clone(), job: Some(job), summary, snapshots, replacement, waits_for_storage }
+    }
+
+    /// The last op that may be applied.
+    #[inline]
+    pub fn apply_limit(&self, state: &State) -> OpNumber {
+        if self.waits_for_storage { state.commit().min(state.stored_op()) } else { state.commit() }
     }
 
     /// The state, unless a job is running.
@@ -127,7 +140,7 @@ impl<M: StateMachine> Executor<M> {
     #[inline]
     pub fn has_work(&self, state: &State) -> bool {
         let has_work = |job: &Job<M>| {
-            state.applied() < state.commit()
+            state.applied() < self.apply_limit(state)
                 || !job.snapshots.is_empty()
                 || !job.reads.is_empty()
                 || !self.snapshots.is_empty()
@@ -138,8 +151,8 @@ impl<M: StateMachine> Executor<M> {
 
     /// Gives the job the committed ops and the snapshot requests.
     pub fn fill(&mut self, state: &State, datagram_bytes: impl FnOnce() -> usize) -> Option<&mut Job<M>> {
-        let job = self.job.as_deref_mut()?;
-        (job.applied, job.commit, job.keeps_responses) = (state.applied(), state.commit(), state.is_leader());
+        let (limit, job) = (self.apply_limit(state), self.job.as_deref_mut()?);
+        (job.applied, job.commit, job.keeps_responses) = (state.applied(), limit, state.is_leader());
         let queued = job.batches.back().map_or(job.applied, |batch| batch.last);
         if queued < job.commit {
             let committed =

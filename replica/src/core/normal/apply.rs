@@ -49,7 +49,7 @@ impl<M: StateMachine> Replica<M> {
                 _ => {}
             }
         }
-        if self.state.applied() == self.state.commit() {
+        if self.state.applied() >= self.executor.apply_limit(&self.state) {
             self.backlog.on_drained(&mut self.ctx, &self.state, &self.peers);
         }
         self.answer_reads(self.state.applied(), None);
@@ -99,6 +99,7 @@ impl<M: StateMachine> Replica<M> {
         let (applied, results) = self.executor.outcome();
         ctx.counters.ops_applied += applied.0 - state.applied().0;
         state.mark_applied(applied);
+        self.snapshot_trigger.bytes += std::mem::take(&mut results.record_bytes);
         if let Some(id) = results.cluster_id.take() {
             self.handshake.adopt_cluster_id(ctx, state, &mut self.peers, id);
         }

@@ -13,8 +13,8 @@ use crate::machine::StateMachine;
 /// Decides when a snapshot replaces the stored log.
 #[derive(Debug, Default)]
 pub struct SnapshotTrigger {
-    /// Payload bytes stored since the last snapshot.
-    bytes: u64,
+    /// Payload bytes stored since the last snapshot, including the records of a machine on disk.
+    pub(super) bytes: u64,
     /// The snapshot that is being written, and how many of those bytes it replaces.
     pending: Option<(OpNumber, u64)>,
 }

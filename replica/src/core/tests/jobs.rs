@@ -186,3 +186,27 @@ fn commits_and_snapshots_end_where_batches_do() {
     }
     assert!(snapshots > 10);
 }
+
+/// D15. With J3, a crash would leave op 1 in the machine's files and not in the log.
+#[test]
+fn a_machine_on_disk_applies_only_stored_ops() {
+    use crate::core::plant::{Plant, Plants};
+    use crate::on_disk::{OnDisk, file_counter::FileCounter};
+
+    for plants in [Plants::NONE, Plant::J3.into()] {
+        let config = ReplicaConfig { durable: true, plants, ..config(1, 3) };
+        let machines = OnDisk::maker("unopened".into(), true, FileCounter::open);
+        let mut replica = crate::core::Replica::start_with(0, config, Memory::Nothing, machines).unwrap();
+        for message in [
+            PeerMessage::Founding { number: 0, answers: life(1), asks: false },
+            PeerMessage::Hello { config_hash: HASH, born: life(0) },
+            PeerMessage::Welcome { config_hash: HASH, incarnation: life(1), born: life(0) },
+        ] {
+            replica.on_peer_message(0, id(0), life(0), message);
+        }
+        replica.on_logged(0, View(0), op(1), op(1), op(1), &payload(&[(1, 1, b"add")]));
+        assert_eq!(replica.has_job(), plants != Plants::NONE);
+        replica.on_durable(0, op(1));
+        assert!(replica.has_job());
+    }
+}

@@ -69,12 +69,23 @@ impl<M: StateMachine> Restorer<M> {
     pub fn start(&self, op: OpNumber, total_bytes: u64, client_sessions_max: usize) -> IncomingSnapshot {
         let (machines, mut staged) = (self.machines.clone(), self.staging.begin());
         let restore = move |parts: &mut dyn Iterator<Item = Vec<u8>>| -> Outcome {
-            let parts = parts.inspect(|part| staged.write(part));
-            match Service::restore_parts(machines.make(), parts, total_bytes, client_sessions_max) {
-                Ok((service, last)) if last == op => Ok((Box::new(service), staged)),
-                Ok(_) => Err(format!("it does not end at the declared op {op}")),
-                Err(error) => Err(error.to_string()),
+            let mut machine = machines.make();
+            let stages_checkpoint = machine.as_on_disk().is_some_and(|machine| machine.is_durable());
+            let parts = parts.inspect(|part| {
+                if !stages_checkpoint {
+                    staged.write(part);
+                }
+            });
+            let (mut service, last) =
+                Service::restore_parts(machine, parts, total_bytes, client_sessions_max)
+                    .map_err(|error| error.to_string())?;
+            if last != op {
+                return Err(format!("it does not end at the declared op {op}"));
             }
+            if stages_checkpoint {
+                staged.write(&service.checkpoint(op).map_err(|error| error.to_string())?.encode());
+            }
+            Ok((Box::new(service), staged))
         };
         let is_abandoned = Arc::new(AtomicBool::new(false));
         let worker = if self.is_concurrent {
@@ -202,7 +213,9 @@ impl IncomingSnapshot {
     pub fn finish<M: StateMachine>(mut self) -> Result<(Service<M>, Bytes), String> {
         self.release_part();
         let (service, staged) = self.join().expect("only `finish` and `drop` join")?;
-        Ok((*service.downcast().expect("a replica has one type of state machine"), staged.commit(self.op)))
+        let mut service: Service<M> = *service.downcast().expect("a replica has one type of state machine");
+        service.on_disk().into_iter().for_each(|machine| machine.keep_files());
+        Ok((service, staged.commit(self.op)))
     }
 
     fn join(&mut self) -> Option<Outcome> {

@@ -1,0 +1,285 @@
+//! SQLite as a state machine on disk. A batch is one transaction, and each command is a savepoint within it.
+//!
+//! A request is a JSON list of statements, each `[sql, parameter, ...]`. Its response lists the rows of each, or is `{"error": text}`.
+
+use std::fs::{self, File};
+use std::io::{self, Read, Seek};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use electrode_replica::{At, Batch, DiskStateMachine, Image, MachineError};
+use rusqlite::functions::FunctionFlags;
+use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
+use rusqlite::types::{ToSqlOutput, ValueRef};
+use rusqlite::{Connection, ErrorCode, MAIN_DB, OpenFlags, params_from_iter};
+use serde_json::{Value, json};
+
+const FILE: &str = "data.sqlite";
+const COPIES: &str = "copies";
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
+const QUERY_TIME_MAX: Duration = Duration::from_secs(1);
+/// These depend on the host or on the connection's history.
+const NON_DETERMINISTIC: &str = "random randomblob changes total_changes last_insert_rowid sqlite_version date time datetime \
+    julianday unixepoch strftime timediff current_date current_time current_timestamp";
+
+pub struct Database {
+    dir: PathBuf,
+    writer: Connection,
+    reader: Connection,
+    /// A client's statement is running.
+    is_restricted: Arc<AtomicBool>,
+    time_ms: Arc<AtomicI64>,
+    /// The successful commands of the current batch.
+    batch: Vec<(Vec<u8>, At)>,
+    snapshots: AtomicU64,
+}
+
+impl Database {
+    pub fn open(dir: &Path) -> Result<Self, MachineError> {
+        fs::create_dir_all(dir.join(COPIES))?;
+        fs::read_dir(dir.join(COPIES))?.try_for_each(|copy| fs::remove_file(copy?.path()))?;
+        let writer = Connection::open(dir.join(FILE))?;
+        // A deferred foreign key would fail the whole batch.
+        writer.execute_batch(
+            "PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL; PRAGMA wal_autocheckpoint = 4000; PRAGMA foreign_keys = OFF;
+             CREATE TABLE IF NOT EXISTS _batches (op INTEGER PRIMARY KEY, record BLOB)",
+        )?;
+        let (is_restricted, time_ms) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicI64::new(0)));
+        let now = Arc::clone(&time_ms);
+        writer.create_scalar_function("now_ms", 0, FunctionFlags::SQLITE_UTF8, move |_| {
+            Ok(now.load(Relaxed))
+        })?;
+        for name in NON_DETERMINISTIC.split_whitespace() {
+            let error =
+                move || rusqlite::Error::UserFunctionError(format!("{name}() is not deterministic").into());
+            writer.create_scalar_function(name, -1, FunctionFlags::SQLITE_UTF8, move |_| {
+                Err::<i64, _>(error())
+            })?;
+        }
+        let reader = Connection::open_with_flags(dir.join(FILE), OpenFlags::SQLITE_OPEN_READ_ONLY)?;
+        for (connection, writes) in [(&writer, true), (&reader, false)] {
+            let is_restricted = Arc::clone(&is_restricted);
+            connection.authorizer(Some(move |context: AuthContext<'_>| {
+                if is_restricted.load(Relaxed) && is_denied(&context, writes) {
+                    Authorization::Deny
+                } else {
+                    Authorization::Allow
+                }
+            }))?;
+        }
+        Ok(Self {
+            dir: dir.into(),
+            writer,
+            reader,
+            is_restricted,
+            time_ms,
+            batch: Vec::new(),
+            snapshots: 0.into(),
+        })
+    }
+
+    fn execute(&self, sql: &str) -> rusqlite::Result<usize> {
+        self.writer.prepare_cached(sql)?.execute([])
+    }
+
+    fn begin(&self) -> rusqlite::Result<usize> {
+        if self.writer.is_autocommit() { self.execute("BEGIN") } else { Ok(0) }
+    }
+
+    fn run(&self, connection: &Connection, request: &[u8]) -> Result<Vec<u8>, MachineError> {
+        self.is_restricted.store(true, Relaxed);
+        let result = run_statements(connection, request);
+        self.is_restricted.store(false, Relaxed);
+        result
+    }
+}
+
+impl DiskStateMachine for Database {
+    fn name() -> &'static str {
+        "sqlite-example"
+    }
+
+    fn apply(&mut self, command: &[u8], at: At, response: &mut Vec<u8>) -> Result<(), MachineError> {
+        self.begin()?;
+        self.execute("SAVEPOINT command")?;
+        self.time_ms.store(at.time_ms() as i64, Relaxed);
+        match self.run(&self.writer, command) {
+            Ok(rows) => {
+                *response = rows;
+                self.batch.push((command.to_vec(), at));
+            }
+            Err(error) if is_local(&error) => return Err(error),
+            Err(error) => {
+                *response = error_response(&error);
+                if self.writer.is_autocommit() {
+                    // `OR ROLLBACK` has undone the earlier commands too.
+                    let undone = std::mem::take(&mut self.batch);
+                    return undone
+                        .iter()
+                        .try_for_each(|(command, at)| self.apply(command, *at, &mut Vec::new()));
+                }
+                self.execute("ROLLBACK TO command")?;
+            }
+        }
+        self.execute("RELEASE command")?;
+        Ok(())
+    }
+
+    fn commit(&mut self, batch: Batch<'_>) -> Result<(), MachineError> {
+        self.begin()?;
+        self.writer
+            .prepare_cached("REPLACE INTO _batches VALUES (?, ?)")?
+            .execute((batch.op as i64, batch.record))?;
+        self.writer
+            .prepare_cached("DELETE FROM _batches WHERE op < ?")?
+            .execute([batch.oldest_needed as i64])?;
+        self.execute("COMMIT")?;
+        self.batch.clear();
+        Ok(())
+    }
+
+    fn records(&mut self) -> Result<Vec<(u64, Vec<u8>)>, MachineError> {
+        let mut select = self.writer.prepare("SELECT op, record FROM _batches")?;
+        let records = select.query_map([], |row| Ok((row.get::<_, i64>(0)? as u64, row.get(1)?)))?;
+        Ok(records.collect::<Result<_, _>>()?)
+    }
+
+    fn sync(&mut self) -> Result<(), MachineError> {
+        // One synced transaction makes all earlier ones durable.
+        Ok(self.writer.execute_batch(
+            "PRAGMA synchronous = FULL; PRAGMA user_version = 0; PRAGMA synchronous = NORMAL",
+        )?)
+    }
+
+    fn read(&self, query: &[u8], response: &mut Vec<u8>) {
+        let deadline = Instant::now() + QUERY_TIME_MAX;
+        let limited = self.reader.progress_handler(10_000, Some(move || Instant::now() > deadline));
+        let rows = limited.map_err(Into::into).and_then(|()| self.run(&self.reader, query));
+        response.extend(rows.unwrap_or_else(|error| error_response(&error)));
+    }
+
+    fn snapshot(&self) -> Result<Image, MachineError> {
+        let pinned = Connection::open_with_flags(self.dir.join(FILE), OpenFlags::SQLITE_OPEN_READ_ONLY)?;
+        pinned.execute_batch("BEGIN")?;
+        let size = "SELECT page_count * page_size FROM pragma_page_count, pragma_page_size";
+        let bytes: i64 = pinned.query_row(size, [], |row| row.get(0))?;
+        let path = self.dir.join(COPIES).join(self.snapshots.fetch_add(1, Relaxed).to_string());
+        // The read transaction makes SQLite's WAL grow, so it lasts only for a local copy and not for the transfer.
+        let state = Mutex::new((Some(pinned), None));
+        let image = Image::new(0, move |out| {
+            let (pinned, copy) = &mut *state.lock().expect("no writer panicked");
+            if let Some(pinned) = pinned.take() {
+                let copied = pinned
+                    .backup(MAIN_DB, &path, None)
+                    .map_err(io::Error::other)
+                    .and_then(|()| File::open(&path));
+                fs::remove_file(&path)?;
+                *copy = Some(copied?);
+            }
+            let copy = copy.as_mut().ok_or(io::ErrorKind::NotFound)?;
+            copy.rewind().and_then(|()| io::copy(copy, out)).map(drop)
+        });
+        Ok(image.with_bytes(bytes as usize))
+    }
+
+    fn restore(dir: &Path, _version: u32, snapshot: &mut dyn Read) -> Result<(), MachineError> {
+        io::copy(snapshot, &mut File::create(dir.join(FILE))?)?;
+        Ok(())
+    }
+
+    fn response_bytes_max(&self) -> usize {
+        RESPONSE_BYTES_MAX
+    }
+}
+
+/// Clients must not end the batch, keep state in the connection, see what differs between members, or write for ever.
+fn is_denied(context: &AuthContext<'_>, writes: bool) -> bool {
+    use AuthAction::*;
+    match context.action {
+        Transaction { .. }
+        | Savepoint { .. }
+        | Pragma { .. }
+        | Attach { .. }
+        | Analyze { .. }
+        | CreateVtable { .. } => true,
+        Recursive => writes,
+        Insert { .. } if context.database_name == Some("temp") => true,
+        Read { table_name, .. }
+        | Insert { table_name }
+        | Update { table_name, .. }
+        | Delete { table_name }
+        | AlterTable { table_name, .. }
+        | CreateIndex { table_name, .. }
+        | CreateTrigger { table_name, .. } => {
+            ["_batches", "dbstat"].iter().any(|name| table_name.eq_ignore_ascii_case(name))
+        }
+        _ => false,
+    }
+}
+
+/// Whether other members may have succeeded, so that this one has to stop.
+fn is_local(error: &MachineError) -> bool {
+    use ErrorCode::*;
+    let code = error.downcast_ref().and_then(rusqlite::Error::sqlite_error_code);
+    matches!(
+        code,
+        Some(
+            DiskFull | SystemIoFailure | OutOfMemory | DatabaseCorrupt | DatabaseBusy | CannotOpen | ReadOnly
+        )
+    )
+}
+
+fn error_response(error: &MachineError) -> Vec<u8> {
+    json!({ "error": format!("{:.500}", error.to_string()) }).to_string().into()
+}
+
+fn run_statements(connection: &Connection, request: &[u8]) -> Result<Vec<u8>, MachineError> {
+    let (mut results, mut bytes) = (Vec::new(), 2);
+    for statement in serde_json::from_slice::<Vec<Vec<Value>>>(request)? {
+        let [Value::String(sql), parameters @ ..] = &statement[..] else {
+            return Err("expected [sql, parameter, ...]".into());
+        };
+        // The prefix keeps a client from reusing this module's cached statements, which are authorised already.
+        let mut prepared = connection.prepare_cached(&format!("/**/{sql}"))?;
+        let mut lines = Vec::new();
+        let mut rows = prepared.query(params_from_iter(parameters.iter().map(to_sql)))?;
+        bytes += 3;
+        while let Some(row) = rows.next()? {
+            let line = (0..row.as_ref().column_count())
+                .map(|column| to_json(row.get_ref(column)?))
+                .collect::<Result<Value, _>>()?
+                .to_string();
+            bytes += line.len() + 1;
+            if bytes > RESPONSE_BYTES_MAX {
+                return Err("the rows exceed 1 MiB".into());
+            }
+            lines.push(line);
+        }
+        results.push(format!("[{}]", lines.join(",")));
+    }
+    Ok(format!("[{}]", results.join(",")).into())
+}
+
+fn to_sql(value: &Value) -> ToSqlOutput<'_> {
+    match value {
+        Value::Null => ToSqlOutput::Borrowed(ValueRef::Null),
+        Value::Bool(flag) => (*flag).into(),
+        Value::Number(number) => {
+            number.as_i64().map_or(number.as_f64().unwrap_or_default().into(), Into::into)
+        }
+        Value::String(text) => text.as_str().into(),
+        json => json.to_string().into(),
+    }
+}
+
+fn to_json(value: ValueRef<'_>) -> Result<Value, MachineError> {
+    Ok(match value {
+        ValueRef::Null => Value::Null,
+        ValueRef::Integer(number) => number.into(),
+        ValueRef::Real(number) => number.into(),
+        ValueRef::Text(text) => String::from_utf8_lossy(text).into(),
+        ValueRef::Blob(_) => return Err("JSON has no blobs: select hex(column)".into()),
+    })
+}

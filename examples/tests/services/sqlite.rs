@@ -1,0 +1,123 @@
+use std::collections::BTreeSet;
+use std::fs;
+use std::sync::Mutex;
+use std::time::Instant;
+
+use electrode_replica::BackupSource;
+use electrode_testkit::by_tier;
+use serde_json::{Value, json};
+
+use super::{Cluster, eventually};
+
+const PROGRAM: &str = env!("CARGO_BIN_EXE_sqlite");
+
+/// Retries until the request has a definite outcome, so it must be idempotent.
+#[track_caller]
+fn sql(cluster: &Cluster, path: &str, statements: Value) -> Value {
+    eventually(|| {
+        cluster.request(0, &format!("POST /{path}"), &statements).ok().filter(|(status, _)| *status < 500)
+    })
+    .1
+}
+
+/// Runs a query on each member's own file, once they all have applied the same ops.
+fn on_each_member(cluster: &Cluster, query: &str) -> [i64; 3] {
+    sql(cluster, "execute", json!([]));
+    let applied = cluster.status(cluster.leader(), "applied");
+    [0, 1, 2].map(|id| {
+        let file = eventually(|| {
+            let paths = fs::read_dir(cluster.path(id))
+                .unwrap()
+                .map(|entry| entry.unwrap().path().join("data.sqlite"));
+            let mut files: Vec<_> = paths.filter(|path| path.exists()).collect();
+            files.pop().filter(|_| files.is_empty() && cluster.status(id, "applied") >= applied)
+        });
+        rusqlite::Connection::open(file).unwrap().query_row(query, [], |row| row.get(0)).unwrap()
+    })
+}
+
+#[test]
+fn inserts_apply_exactly_once_through_leader_kills() {
+    let (cluster, acknowledged) = (Cluster::new(PROGRAM), Mutex::new(BTreeSet::new()));
+    sql(&cluster, "execute", json!([["CREATE TABLE t (n NOT NULL)"]]));
+    let step = |id, number: u64| {
+        // Every fourth command rolls back the transaction of its batch.
+        let insert =
+            json!([["INSERT OR ROLLBACK INTO t VALUES (?)", (!number.is_multiple_of(4)).then_some(number)]]);
+        if let Ok((200, _)) = cluster.request(id, "POST /execute", insert) {
+            acknowledged.lock().unwrap().insert(number);
+        }
+    };
+    cluster.under_load(step, || cluster.kill_leaders());
+    let counts = on_each_member(&cluster, "SELECT count(*) FROM t");
+    let rows = sql(&cluster, "query", json!([["SELECT n FROM t"]]));
+    let stored: BTreeSet<u64> =
+        rows[0].as_array().unwrap().iter().map(|row| row[0].as_u64().unwrap()).collect();
+    assert_eq!(counts, [stored.len() as i64; 3]);
+    assert!(stored.len() > 100 && acknowledged.into_inner().unwrap().is_subset(&stored));
+}
+
+#[test]
+fn a_statement_that_could_diverge_fails_its_whole_command() {
+    let cluster = Cluster::new(PROGRAM);
+    sql(&cluster, "execute", json!([["CREATE TABLE t (n DEFAULT CURRENT_TIMESTAMP)"]]));
+    let endless = "WITH RECURSIVE r(n) AS (SELECT 1 UNION ALL SELECT n FROM r) SELECT count(*) FROM r";
+    for (statement, cause) in [
+        ("INSERT INTO t VALUES (random())", "not deterministic"),
+        ("INSERT INTO t DEFAULT VALUES", "not deterministic"),
+        ("COMMIT", "not authorized"),
+        ("DROP TABLE _batches", "not authorized"),
+        ("CREATE TEMP TABLE u (n)", "not authorized"),
+        (endless, "not authorized"),
+        ("SELECT hex(zeroblob(600000))", "exceed"),
+        ("nonsense", "syntax"),
+    ] {
+        let response = sql(&cluster, "execute", json!([["INSERT INTO t VALUES (now_ms())"], [statement]]));
+        assert!(response["error"].to_string().contains(cause), "{statement}: {response}");
+    }
+    for query in [endless, "INSERT INTO t VALUES (1)"] {
+        assert!(sql(&cluster, "query", json!([[query]]))["error"].is_string());
+    }
+    assert_eq!(on_each_member(&cluster, "SELECT count(*) FROM t"), [0; 3]);
+}
+
+/// A number from `/proc/PID/FILE`.
+fn process_figure(cluster: &Cluster, id: usize, file: &str, name: &str) -> u64 {
+    let pid = cluster.processes.lock().unwrap()[id].as_ref().unwrap().id();
+    let text = fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap();
+    text.split_once(name).unwrap().1.split_whitespace().next().unwrap().parse().unwrap()
+}
+
+#[test]
+fn memory_and_restarts_do_not_grow_with_the_state() {
+    let (cluster, mib) = (Cluster::new(PROGRAM), by_tier(16, 2048));
+    sql(
+        &cluster,
+        "execute",
+        json!([["CREATE TABLE t (n INTEGER PRIMARY KEY, a, b)"], ["CREATE TABLE u (n)"]]),
+    );
+    for row in 1..=mib {
+        let insert =
+            json!([["REPLACE INTO t VALUES (?, ?, zeroblob(960 << 10))", row, "x".repeat(64 << 10)]]);
+        assert_eq!(sql(&cluster, "execute", insert), json!([[]]));
+        if row == mib / 8 || row == mib {
+            let (follower, start) = ((cluster.leader() + 1) % 3, Instant::now());
+            cluster.restart(follower, false);
+            let read_mib = process_figure(&cluster, follower, "io", "rchar:") >> 20;
+            println!("{row} MiB: a restart took {:?} and read {read_mib} MiB", start.elapsed());
+            assert!(read_mib < 200);
+        }
+    }
+    let (follower, start) = ((cluster.leader() + 1) % 3, Instant::now());
+    let step = |id, number| {
+        drop(cluster.request(id, "POST /execute", json!([["INSERT INTO u VALUES (?)", number]])))
+    };
+    cluster.under_load(step, || cluster.restart(follower, true));
+    println!("{mib} MiB: the replacement took {:?}", start.elapsed());
+    let backup = eventually(|| BackupSource::group(&cluster.group).ok()).write_to(std::io::sink()).unwrap();
+    assert!(backup.bytes > (mib as u64) << 20);
+    let peaks = [0, 1, 2].map(|id| process_figure(&cluster, id, "status", "VmHWM:") * 1024 / 1_000_000);
+    println!("{mib} MiB: peak resident MB {peaks:?}; member {follower} was replaced");
+    assert!(peaks.iter().all(|peak| *peak < 300));
+    assert_eq!(on_each_member(&cluster, "SELECT count(*) FROM t"), [mib; 3]);
+}

@@ -1,0 +1,336 @@
+//! Runs a [`DiskStateMachine`] as a [`StateMachine`].
+//!
+//! An image starts with two little-endian `u64`: [`CHECKPOINT`] and a directory's ID, or [`SNAPSHOT`] and the machine's last committed op.
+//! A snapshot continues with the length and the bytes of the [entries](super::record) yet to be replayed, and the machine's own image.
+
+use std::any::Any;
+use std::fmt;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use super::directories::{self, Directories, Directory, INITIAL_ID};
+use super::record::{self, Replay};
+use super::{Batch, DiskStateMachine, MachineError};
+use crate::machine::{
+    ANSWER_BYTES_MAX, At, Halt, Image, LONG_ANSWER_BYTES_MAX, Maker, RestoreError, StateMachine, Verb,
+};
+
+const CHECKPOINT: u64 = u64::from_le_bytes(*b"eDskChk1");
+const SNAPSHOT: u64 = u64::from_le_bytes(*b"eDskSnp1");
+/// A batch deletes the records of at most this many ops for each of its own, so that no commit deletes them all.
+const DELETED_PER_OP: u64 = 16;
+const NOT_OPEN: &str = "the state machine is not open";
+
+type Open = dyn Fn(&Path) -> Result<Box<dyn DiskStateMachine>, MachineError> + Send + Sync;
+
+/// What the machines of one member share.
+struct Factory {
+    name: &'static str,
+    open: Box<Open>,
+    restore: fn(&Path, u32, &mut dyn Read) -> Result<(), MachineError>,
+    directories: Arc<Directories>,
+}
+
+/// A [`DiskStateMachine`] as a [`StateMachine`], for [`Backup::load`](crate::Backup::load),
+/// [`BackupSource::data_dir`](crate::BackupSource::data_dir) and `testing::Simulation::raw`.
+#[non_exhaustive]
+pub struct OnDisk {
+    factory: Arc<Factory>,
+    /// The machine is dropped before its directory.
+    opened: Option<(Box<dyn DiskStateMachine>, Arc<Directory>)>,
+    /// The directory that a restored checkpoint names.
+    checkpoint_id: u64,
+    /// The replica's current op. It is below `committed` during replay.
+    op: u64,
+    committed: u64,
+    oldest_needed: u64,
+    replay: Replay,
+    /// The entries of the current batch, if one has begun.
+    batch: Option<Vec<u8>>,
+    /// Callers other than a node do not end batches.
+    commits_each_op: bool,
+    timer_failure: Option<String>,
+}
+
+impl OnDisk {
+    /// Opens a machine in a new subdirectory of `dir`, which is deleted when the machine is dropped. Each command is a batch of its own.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the subdirectory cannot be created, or if `open` fails.
+    pub fn temporary<M: DiskStateMachine>(
+        dir: impl Into<PathBuf>,
+        open: impl Fn(&Path) -> Result<M, MachineError> + Send + Sync + 'static,
+    ) -> Result<Self, MachineError> {
+        let mut machine = Self { commits_each_op: true, ..Self::maker(dir.into(), false, open).make() };
+        machine.open_directory(machine.directories().create(|_| Ok(()))?)?;
+        Ok(machine)
+    }
+
+    /// Returns the machine, if its type is `M`.
+    pub fn get<M: DiskStateMachine>(&self) -> Option<&M> {
+        self.app_state()?.downcast_ref()
+    }
+
+    /// Makes machines that are not open until [`Self::open`], or until they restore a snapshot.
+    pub(crate) fn maker<M: DiskStateMachine>(
+        data_dir: PathBuf,
+        is_durable: bool,
+        open: impl Fn(&Path) -> Result<M, MachineError> + Send + Sync + 'static,
+    ) -> Maker<Self> {
+        let factory = Arc::new(Factory {
+            name: M::name(),
+            open: Box::new(move |dir| Ok(Box::new(open(dir)?))),
+            restore: M::restore,
+            directories: Directories::new(data_dir, is_durable),
+        });
+        Maker::new(move || Self {
+            factory: Arc::clone(&factory),
+            opened: None,
+            checkpoint_id: INITIAL_ID,
+            op: 0,
+            committed: 0,
+            oldest_needed: 0,
+            replay: Replay::default(),
+            batch: None,
+            commits_each_op: false,
+            timer_failure: None,
+        })
+    }
+
+    pub(crate) fn directories(&self) -> &Arc<Directories> {
+        &self.factory.directories
+    }
+
+    /// Whether a restart continues from the machine's files, so that checkpoints stand in for stored snapshots.
+    pub(crate) fn is_durable(&self) -> bool {
+        self.directories().are_durable
+    }
+
+    /// Opens the files with which a member starts, unless they came from a backup.
+    pub(crate) fn open(&mut self) -> Result<(), MachineError> {
+        if self.opened.is_none() {
+            let directory = match self.is_durable() {
+                true => self.directories().open(self.checkpoint_id, self.op)?,
+                false => self.directories().create(|_| Ok(()))?,
+            };
+            self.resume(directory)?;
+        }
+        if !self.commits_each_op {
+            self.directories().collect_garbage(self.directory()?.id, self.op)?;
+        }
+        Ok(())
+    }
+
+    /// Like [`Self::open`], on a copy of the files in a member's data directory.
+    pub(crate) fn open_copy(&mut self, data_dir: &Path) -> Result<(), MachineError> {
+        // Without a checkpoint, the log is complete.
+        if self.op == 0 {
+            return Ok(());
+        }
+        let source = data_dir.join(directories::name(self.checkpoint_id));
+        let failed = |error| format!("cannot copy {}: {error}", source.display()).into();
+        self.resume(self.directories().create(|copy| directories::copy_tree(&source, copy).map_err(failed))?)
+    }
+
+    fn open_directory(&mut self, directory: Arc<Directory>) -> Result<(), MachineError> {
+        self.opened = Some(((self.factory.open)(&directory.path)?, directory));
+        Ok(())
+    }
+
+    fn resume(&mut self, directory: Arc<Directory>) -> Result<(), MachineError> {
+        self.open_directory(directory)?;
+        (self.replay, self.committed) = Replay::load(self.machine_mut()?.records()?, self.op)?;
+        self.oldest_needed = self.op;
+        Ok(())
+    }
+
+    fn machine(&self) -> Option<&dyn DiskStateMachine> {
+        self.opened.as_ref().map(|(machine, _)| &**machine)
+    }
+
+    fn machine_mut(&mut self) -> Result<&mut dyn DiskStateMachine, MachineError> {
+        match &self.timer_failure {
+            Some(failure) => Err(failure.as_str().into()),
+            None => Ok(&mut *self.opened.as_mut().ok_or(NOT_OPEN)?.0),
+        }
+    }
+
+    fn directory(&self) -> Result<&Arc<Directory>, MachineError> {
+        Ok(&self.opened.as_ref().ok_or(NOT_OPEN)?.1)
+    }
+
+    /// Commits the current batch, if one has begun. Returns the bytes of its entries.
+    pub(crate) fn end_batch(&mut self) -> Result<u64, MachineError> {
+        self.replay.check_reached(self.op)?;
+        let Some(entries) = self.batch.take() else { return Ok(0) };
+        let limit = self
+            .oldest_needed
+            .saturating_add(DELETED_PER_OP.saturating_mul(self.op.saturating_sub(self.committed)));
+        self.oldest_needed = self.directories().unneeded_upto().min(limit).min(self.op);
+        self.commit(self.op, &entries)?;
+        Ok(entries.len() as u64)
+    }
+
+    fn commit(&mut self, op: u64, entries: &[u8]) -> Result<(), MachineError> {
+        let (record, oldest_needed) = (&record::encode(self.committed, op, entries), self.oldest_needed);
+        self.machine_mut()?.commit(Batch { op, record, oldest_needed })?;
+        self.committed = op;
+        Ok(())
+    }
+
+    /// Syncs the machine up to the current op, and returns an image that names its directory.
+    pub(crate) fn checkpoint(&mut self) -> Result<Image, MachineError> {
+        if self.committed < self.op {
+            self.batch.get_or_insert_default();
+        }
+        self.end_batch()?;
+        self.machine_mut()?.sync()?;
+        let bytes = [CHECKPOINT, self.directory()?.id].map(u64::to_le_bytes).concat();
+        Ok(Image::new(0, move |out| out.write_all(&bytes)))
+    }
+
+    /// Call before the storage gets the first checkpoint of a restored machine.
+    pub(crate) fn keep_files(&self) {
+        self.opened.iter().for_each(|(_, directory)| self.directories().keep(directory, self.op));
+    }
+
+    /// Ends the replay, for a backup whose log is gone. Returns the machine's last op.
+    pub(crate) fn skip_replay(&mut self) -> u64 {
+        (self.op, self.replay) = (self.committed, Replay::default());
+        self.op
+    }
+
+    fn try_apply(&mut self, command: &[u8], at: At, response: &mut Vec<u8>) -> Result<(), MachineError> {
+        self.op = at.op();
+        // A temporary machine may have committed this op's timer already.
+        if !self.replay.0.is_empty() || (self.op <= self.committed && !self.commits_each_op) {
+            response.extend_from_slice(&self.replay.response(command, at)?);
+            return Ok(());
+        }
+        self.machine_mut()?.apply(command, at, response)?;
+        if response.len() > self.answer_bytes_max().clamp(ANSWER_BYTES_MAX, LONG_ANSWER_BYTES_MAX) {
+            *response = Vec::new();
+        }
+        record::push_entry(self.batch.get_or_insert_default(), command, at, response);
+        self.after_change()
+    }
+
+    fn after_change(&mut self) -> Result<(), MachineError> {
+        if self.commits_each_op { self.end_batch().map(drop) } else { Ok(()) }
+    }
+
+    fn try_image(&self) -> Result<Image, MachineError> {
+        // The machine's image is dropped before its directory.
+        let pinned = (self.machine().ok_or(NOT_OPEN)?.snapshot()?, Arc::clone(self.directory()?));
+        let entries = self.replay.0.clone();
+        let header =
+            [SNAPSHOT, self.committed.max(self.op), entries.len() as u64].map(u64::to_le_bytes).concat();
+        let (version, bytes) = (pinned.0.version, header.len() + entries.len() + pinned.0.bytes_hint);
+        let image = Image::new(version, move |out| {
+            let (image, _directory) = &pinned;
+            out.write_all(&header)?;
+            out.write_all(&entries)?;
+            (image.write)(out)
+        });
+        Ok(image.with_bytes(bytes))
+    }
+
+    fn try_restore(&mut self, version: u32, image: &mut dyn Read) -> Result<(), MachineError> {
+        self.opened = None;
+        match (read_u64(image)?, read_u64(image)?) {
+            (CHECKPOINT, id) => self.checkpoint_id = id,
+            (SNAPSHOT, committed) if committed >= self.op => {
+                let (length, mut entries) = (read_u64(image)?, Vec::new());
+                (&mut *image).take(length).read_to_end(&mut entries)?;
+                self.open_directory(
+                    self.directories().create(|dir| (self.factory.restore)(dir, version, image))?,
+                )?;
+                // This record replaces the donor's.
+                self.oldest_needed = committed;
+                self.commit(committed, &entries)?;
+                self.replay = Replay(entries.into());
+            }
+            _ => return Err("it is not the snapshot of a state machine on disk".into()),
+        }
+        Ok(())
+    }
+}
+
+fn read_u64(reader: &mut dyn Read) -> io::Result<u64> {
+    let mut bytes = [0; 8];
+    reader.read_exact(&mut bytes).map(|()| u64::from_le_bytes(bytes))
+}
+
+impl StateMachine for OnDisk {
+    fn apply(&mut self, command: &[u8], at: At, response: &mut Vec<u8>) -> Result<(), Halt> {
+        self.try_apply(command, at, response).map_err(|error| Halt(error.to_string()))
+    }
+
+    fn read(&self, query: &[u8], response: &mut Vec<u8>) {
+        self.machine().expect(NOT_OPEN).read(query, response);
+    }
+
+    fn image(&self) -> Image {
+        self.try_image()
+            .unwrap_or_else(|error| Image::new(0, move |_| Err(io::Error::other(error.to_string()))))
+    }
+
+    fn restore(&mut self, version: u32, image: &mut dyn Read) -> Result<(), RestoreError> {
+        self.try_restore(version, image).map_err(|error| match error.downcast() {
+            Ok(error) => *error,
+            Err(error) => RestoreError::Unreadable(error.to_string()),
+        })
+    }
+
+    fn restores_concurrently(&self) -> bool {
+        true
+    }
+
+    fn check(&self, request: &[u8], asked: Verb) -> Option<Verb> {
+        self.machine()?.check(request, asked)
+    }
+
+    fn answer_bytes_max(&self) -> usize {
+        self.machine().map_or(ANSWER_BYTES_MAX, DiskStateMachine::response_bytes_max)
+    }
+
+    fn advance(&mut self, at: At) {
+        self.op = at.op();
+    }
+
+    fn next_timer_ms(&self) -> Option<u64> {
+        self.machine()?.next_timer_ms()
+    }
+
+    fn on_timer(&mut self, at: At) {
+        if at.op() > self.committed {
+            self.batch.get_or_insert_default();
+            let fired = self.machine_mut().and_then(|machine| machine.on_timer(at));
+            self.timer_failure =
+                fired.and_then(|()| self.after_change()).err().map(|error| error.to_string());
+        }
+    }
+
+    fn machine_id(&self) -> String {
+        format!("disk:{}", self.factory.name)
+    }
+
+    fn app_state(&self) -> Option<&dyn Any> {
+        Some(self.machine()?)
+    }
+
+    fn as_on_disk(&mut self) -> Option<&mut OnDisk> {
+        Some(self)
+    }
+}
+
+impl fmt::Debug for OnDisk {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("OnDisk")
+            .field("name", &self.factory.name)
+            .field("op", &self.op)
+            .finish_non_exhaustive()
+    }
+}

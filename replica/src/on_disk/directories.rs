@@ -1,0 +1,164 @@
+//! The directories of a member's machines.
+//!
+//! Each snapshot is restored into a new directory, which takes effect with the log record that installs its checkpoint. A directory is
+//! deleted once no machine, image or checkpoint refers to it.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+
+use super::MachineError;
+use crate::client::queue::lock;
+use crate::client::session::random_id;
+
+/// The directory that a member uses until it restores a snapshot.
+pub(super) const INITIAL_ID: u64 = 0;
+const UNFINISHED: &str = ".new";
+
+pub(super) fn name(id: u64) -> String {
+    format!("state-{id:016x}")
+}
+
+fn parse_name(text: &str) -> Option<u64> {
+    u64::from_str_radix(text.strip_prefix("state-")?, 16).ok().filter(|id| name(*id) == text)
+}
+
+pub(super) struct Directory {
+    pub id: u64,
+    pub path: PathBuf,
+    is_kept: AtomicBool,
+}
+
+impl Drop for Directory {
+    fn drop(&mut self) {
+        if !*self.is_kept.get_mut() {
+            // If this fails, the next start finds the directory.
+            let _ = fs::remove_dir_all(&self.path);
+        }
+    }
+}
+
+pub(crate) struct Directories {
+    root: PathBuf,
+    /// Whether a restart continues from these files.
+    pub(super) are_durable: bool,
+    /// The op of the stored checkpoint.
+    checkpoint: AtomicU64,
+    /// The directories that a restart may need, each with the op of the first checkpoint that supersedes it.
+    kept: Mutex<Vec<(u64, Arc<Directory>)>>,
+}
+
+impl Directories {
+    pub(super) fn new(root: PathBuf, are_durable: bool) -> Arc<Self> {
+        Arc::new(Self { root, are_durable, checkpoint: AtomicU64::new(0), kept: Mutex::default() })
+    }
+
+    fn directory(&self, id: u64) -> Directory {
+        Directory { id, path: self.root.join(name(id)), is_kept: AtomicBool::new(false) }
+    }
+
+    /// Creates a directory with the files that `fill` writes.
+    pub(super) fn create(
+        &self,
+        fill: impl FnOnce(&Path) -> Result<(), MachineError>,
+    ) -> Result<Arc<Directory>, MachineError> {
+        let mut directory = self.directory(random_id());
+        let finished = directory.path.clone();
+        directory.path.as_mut_os_string().push(UNFINISHED);
+        fs::create_dir_all(&directory.path)?;
+        fill(&directory.path)?;
+        fs::rename(&directory.path, &finished)?;
+        directory.path = finished;
+        self.sync(&directory)?;
+        Ok(Arc::new(directory))
+    }
+
+    /// Finds the directory of the checkpoint at `op`, or creates the initial one.
+    pub(super) fn open(&self, id: u64, op: u64) -> Result<Arc<Directory>, MachineError> {
+        let directory = Arc::new(self.directory(id));
+        self.keep(&directory, op);
+        if !directory.path.is_dir() {
+            if op > 0 {
+                return Err(format!("{} is missing", name(id)).into());
+            }
+            fs::create_dir(&directory.path)?;
+            self.sync(&directory)?;
+        }
+        Ok(directory)
+    }
+
+    fn sync(&self, directory: &Directory) -> io::Result<()> {
+        if self.are_durable {
+            sync_tree(&directory.path)?;
+            File::open(&self.root)?.sync_all()?;
+        }
+        Ok(())
+    }
+
+    /// Discards what earlier runs left beside `current`. A complete directory stays until the member has stored a checkpoint after
+    /// `op`, because a damaged log may have lost the reference to it.
+    pub(super) fn collect_garbage(&self, current: u64, op: u64) -> io::Result<()> {
+        for entry in fs::read_dir(&self.root)? {
+            let file_name = entry?.file_name();
+            let text = file_name.to_string_lossy();
+            let unfinished = text.strip_suffix(UNFINISHED);
+            match parse_name(unfinished.unwrap_or(&text)).filter(|id| *id != current) {
+                Some(id) if self.are_durable && unfinished.is_none() => {
+                    self.keep_until(op + 1, Arc::new(self.directory(id)));
+                }
+                Some(_) => fs::remove_dir_all(self.root.join(&file_name))?,
+                None => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// The checkpoints from `op` on will refer to `directory`.
+    pub(super) fn keep(&self, directory: &Arc<Directory>, op: u64) {
+        if self.are_durable {
+            lock(&self.kept).iter_mut().for_each(|(until, _)| *until = op.min(*until));
+            self.keep_until(u64::MAX, Arc::clone(directory));
+        }
+    }
+
+    fn keep_until(&self, op: u64, directory: Arc<Directory>) {
+        directory.is_kept.store(true, Ordering::Relaxed);
+        lock(&self.kept).push((op, directory));
+    }
+
+    /// No restart needs the records up to this op.
+    pub(super) fn unneeded_upto(&self) -> u64 {
+        if self.are_durable { self.checkpoint.load(Ordering::Relaxed) } else { u64::MAX }
+    }
+
+    /// The newest durable checkpoint is that of `op`.
+    pub(crate) fn on_checkpoint_stored(&self, op: u64) {
+        if self.checkpoint.fetch_max(op, Ordering::Relaxed) >= op {
+            return;
+        }
+        for (_, directory) in lock(&self.kept).extract_if(.., |(until, _)| *until <= op) {
+            directory.is_kept.store(false, Ordering::Relaxed);
+            // Deleting gigabytes would delay heartbeats. Without a thread, the directory is dropped here.
+            let _ = std::thread::Builder::new().name("delete-state".into()).spawn(move || drop(directory));
+        }
+    }
+}
+
+/// Closing a file releases the process's POSIX locks on it, so no machine may have these files open.
+fn sync_tree(path: &Path) -> io::Result<()> {
+    if path.is_dir() {
+        fs::read_dir(path)?.try_for_each(|entry| sync_tree(&entry?.path()))?;
+    }
+    File::open(path)?.sync_all()
+}
+
+pub(super) fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
+    if !from.is_dir() {
+        return fs::copy(from, to).map(drop);
+    }
+    fs::create_dir_all(to)?;
+    fs::read_dir(from)?
+        .try_for_each(|entry| entry.and_then(|entry| copy_tree(&entry.path(), &to.join(entry.file_name()))))
+}

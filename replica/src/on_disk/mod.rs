@@ -1,0 +1,109 @@
+//! State machines that keep their state on disk (D15).
+//!
+//! Such a machine is ahead of the stored snapshot when it restarts. It stores the responses of each batch together with the batch's
+//! changes, so the replica can rebuild its client sessions from the log without applying a command twice. The stored snapshot is a
+//! checkpoint: it holds the sessions, and only names the machine's directory.
+
+mod adapter;
+mod directories;
+#[cfg(test)]
+pub(crate) mod file_counter;
+mod record;
+#[cfg(test)]
+mod tests;
+
+use std::any::Any;
+use std::io::Read;
+use std::path::Path;
+
+pub use self::adapter::OnDisk;
+pub(crate) use self::directories::Directories;
+use crate::machine::{ANSWER_BYTES_MAX, At, Image, Verb};
+
+/// The bytes of log and records between two checkpoints. They bound the work of a restart.
+pub(crate) const CHECKPOINT_BYTES: u64 = 8 << 20;
+
+/// Any error of a [`DiskStateMachine`].
+pub type MachineError = Box<dyn std::error::Error + Send + Sync>;
+
+/// A deterministic state machine that keeps its state in files, such as an embedded database. Start it with
+/// [`RawNode::on_disk`](crate::RawNode::on_disk).
+///
+/// The rules of [`StateMachine`](crate::StateMachine) apply, except that nothing is applied twice. The node calls [`Self::apply`] for
+/// each command of a batch, then [`Self::commit`]. Reads and snapshots happen between batches.
+///
+/// **Commit atomically.** After any crash, the files must hold the state after some batch, at least the last one before [`Self::sync`].
+/// A commit need not sync, because the node's log supplies the batches that a power loss undoes.
+///
+/// An error stops the member, unless the method says otherwise. Report a failure that every member would have, such as a violated
+/// constraint, in the response instead. The repository's `examples/sqlite` is a complete service.
+#[doc(alias = "IOnDiskStateMachine", alias = "persistent")]
+pub trait DiskStateMachine: Any + Send {
+    /// The name that data directories and backups record. Never change it.
+    fn name() -> &'static str
+    where
+        Self: Sized;
+
+    /// Applies a command within the current batch, and writes its response to the empty buffer `response`.
+    fn apply(&mut self, command: &[u8], at: At, response: &mut Vec<u8>) -> Result<(), MachineError>;
+
+    /// Ends a batch, which may be empty. In one transaction with its changes, store [`Batch::record`] under the key [`Batch::op`],
+    /// replacing any record with that key, and delete the records before [`Batch::oldest_needed`].
+    fn commit(&mut self, batch: Batch<'_>) -> Result<(), MachineError>;
+
+    /// Returns the stored records with their ops, in any order. The highest is the last durable op, after which replay starts.
+    fn records(&mut self) -> Result<Vec<(u64, Vec<u8>)>, MachineError>;
+
+    /// Makes all committed batches survive a power loss. The node then compacts its log, after about every 8 MiB.
+    fn sync(&mut self) -> Result<(), MachineError>;
+
+    /// Runs a read-only query and appends its response to `response`.
+    fn read(&self, query: &[u8], response: &mut Vec<u8>);
+
+    /// Pins the committed state, for example in a read transaction, for a member that catches up or for a backup.
+    ///
+    /// Another thread writes the image while later batches are applied: twice if [`Image::with_bytes`] is exact, and otherwise three
+    /// times. It need not include the records. An error fails only this snapshot.
+    fn snapshot(&self) -> Result<Image, MachineError>;
+
+    /// Writes the files for a snapshot of layout `version` into the empty directory `dir`. The node syncs them, opens them as a new
+    /// machine, and then deletes the old machine's directory.
+    ///
+    /// This runs on another thread while the snapshot arrives, and must read all of it. The checksum is verified last, so do not
+    /// allocate by a length in it without a limit. After an error, the old machine stays in use.
+    fn restore(dir: &Path, version: u32, snapshot: &mut dyn Read) -> Result<(), MachineError>
+    where
+        Self: Sized;
+
+    /// See [`StateMachine::check`](crate::StateMachine::check).
+    fn check(&self, _request: &[u8], asked: Verb) -> Option<Verb> {
+        Some(asked)
+    }
+
+    /// See [`StateMachine::answer_bytes_max`](crate::StateMachine::answer_bytes_max).
+    fn response_bytes_max(&self) -> usize {
+        ANSWER_BYTES_MAX
+    }
+
+    /// See [`App::next_timer_ms`](crate::App::next_timer_ms). It is called for every op, so keep the time in memory.
+    fn next_timer_ms(&self) -> Option<u64> {
+        None
+    }
+
+    /// Handles the timers that are due, within the current batch; see [`App::on_timer`](crate::App::on_timer).
+    fn on_timer(&mut self, _at: At) -> Result<(), MachineError> {
+        Ok(())
+    }
+}
+
+/// The end of a batch, for [`DiskStateMachine::commit`]. Members form different batches, so commands must not observe any of this.
+#[derive(Copy, Clone, Debug)]
+#[non_exhaustive]
+pub struct Batch<'a> {
+    /// The batch's last op.
+    pub op: u64,
+    /// Opaque bytes with which the node answers retries after a restart: the responses, and 16 bytes for each.
+    pub record: &'a [u8],
+    /// Records with a lower op are obsolete.
+    pub oldest_needed: u64,
+}

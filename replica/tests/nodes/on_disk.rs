@@ -1,0 +1,194 @@
+//! State machines on disk (D15): restarts, power loss, state transfer and backups.
+
+use std::fs;
+use std::path::PathBuf;
+
+use electrode_replica::{
+    At, Backup, BackupSource, Batch, Builder, DiskStateMachine, Durability, Group, Image, MachineError,
+    OnDisk, OpenError, RawNode,
+};
+
+use super::PATIENCE;
+use super::backup::eventually;
+
+#[path = "../../src/on_disk/file_counter.rs"]
+mod file_counter;
+use file_counter::FileCounter;
+
+struct Cluster {
+    group: Group,
+    root: tempfile::TempDir,
+}
+
+impl Cluster {
+    fn new(members: u8, durability: Durability) -> Self {
+        let mut group = Group::loopback(members).unwrap();
+        group.durability = durability;
+        Self { group, root: tempfile::tempdir().unwrap() }
+    }
+
+    fn path(&self, name: impl ToString) -> PathBuf {
+        self.root.path().join(name.to_string())
+    }
+
+    fn member(&self, id: u8) -> Builder<RawNode> {
+        RawNode::on_disk(self.group.clone(), id, FileCounter::open).data_dir(self.path(id)).timeout(PATIENCE)
+    }
+
+    fn start(&self, bootstrap: bool) -> Vec<RawNode> {
+        (0..self.group.replicas.len() as u8)
+            .map(|id| self.member(id).bootstrap(bootstrap).start().unwrap())
+            .collect()
+    }
+
+    /// Waits until the member has exactly one finished entry with this prefix.
+    fn only(&self, id: u8, prefix: &str) -> PathBuf {
+        eventually(|| {
+            let names = fs::read_dir(self.path(id))
+                .unwrap()
+                .map(|entry| entry.unwrap().file_name().into_string().unwrap());
+            match &names.filter(|name| name.starts_with(prefix)).collect::<Vec<_>>()[..] {
+                [name] if !name.ends_with(".new") => Ok(self.path(id).join(name)),
+                names => Err(names.to_vec()),
+            }
+        })
+    }
+
+    fn temporary(&self) -> OnDisk {
+        OnDisk::temporary(self.path("scratch"), FileCounter::open).unwrap()
+    }
+
+    /// Counts to 20, with one checkpoint on the way.
+    fn fill(&self, node: &RawNode) {
+        (0..10).for_each(|_| _ = node.write(vec![0; 1 << 20]).wait().unwrap());
+        self.only(0, "snapshot-");
+        (11..=20).for_each(|count| assert_eq!(add(node), count));
+    }
+}
+
+fn add(node: &RawNode) -> u64 {
+    u64::from_le_bytes(node.write(b"add".into()).wait().unwrap().try_into().unwrap())
+}
+
+/// Waits for `count`, and returns how many commands this instance has applied.
+fn applied_at(node: &RawNode, count: u64) -> u64 {
+    let (found, applied) = node
+        .wait_until(move |machine: &FileCounter| {
+            (machine.count() >= count).then(|| (machine.count(), machine.applied))
+        })
+        .wait()
+        .unwrap();
+    assert_eq!(found, count);
+    applied
+}
+
+#[test]
+fn a_restart_applies_only_what_the_files_lack_and_answers_retries() {
+    let cluster = Cluster::new(1, Durability::Disk);
+    let node = cluster.start(true).remove(0);
+    cluster.fill(&node);
+    let ticket = node.session(b"add".into()).wait().unwrap();
+    let response = node.write_as(ticket, b"add".into()).wait();
+    assert_eq!(node.inspect(|machine: &FileCounter| machine.snapshots.get()).wait(), Ok(0));
+    drop(node);
+    let dir = cluster.only(0, "state-");
+    for loses_power in [false, true] {
+        if loses_power {
+            fs::copy(dir.join("synced"), dir.join("current")).unwrap();
+        }
+        let missing = 22 - FileCounter::open(&dir).unwrap().count();
+        let node = cluster.start(false).remove(0);
+        assert_eq!(node.write_as(ticket, b"add".into()).wait(), response);
+        assert_eq!((applied_at(&node, 22), missing > 0), (missing, loses_power));
+    }
+
+    let refusal = || cluster.member(0).start().unwrap_err().to_string();
+    fs::write(dir.join("current"), "?").unwrap();
+    assert!(refusal().contains("cannot open the state machine"), "{}", refusal());
+    fs::remove_file(dir.join("current")).unwrap();
+    assert!(refusal().contains("although they were synced"), "{}", refusal());
+    fs::remove_dir_all(dir).unwrap();
+    assert!(refusal().contains("is missing"), "{}", refusal());
+}
+
+#[test]
+fn a_replacement_keeps_one_directory_and_restarts_from_it() {
+    // A restored group has no log of its first ops, so a replacement needs a snapshot.
+    let old = Cluster::new(1, Durability::Memory);
+    let node = old.start(true).remove(0);
+    (1..20).for_each(|_| _ = add(&node));
+    eventually(|| node.admin().backup()).save(old.path("backup")).unwrap();
+    for durability in [Durability::Disk, Durability::Memory] {
+        let cluster = Cluster::new(3, durability);
+        let mut nodes =
+            Vec::from([0, 1, 2].map(|id| cluster.member(id).restore(old.path("backup")).start().unwrap()));
+        let count = add(&nodes[0]);
+        nodes.iter().for_each(|node| assert_eq!(applied_at(node, count), 1));
+        nodes.pop();
+        fs::remove_dir_all(cluster.path(2)).unwrap();
+        for count in [21, 22] {
+            fs::create_dir_all(cluster.path("2/state-0000000000000007.new")).unwrap();
+            let node = cluster.member(2).replaces_lost(count == 21).start().unwrap();
+            assert_eq!(add(&node), count);
+            assert!(applied_at(&node, count) <= count - 20);
+            cluster.only(2, "state-");
+        }
+    }
+}
+
+#[test]
+fn backups_of_a_group_and_of_a_directory_restore() {
+    let old = Cluster::new(1, Durability::Disk);
+    let node = old.start(true).remove(0);
+    old.fill(&node);
+    eventually(|| node.admin().backup()).save(old.path("live")).unwrap();
+    drop(node);
+    let source = BackupSource::data_dir(&old.group, 0, old.path(0), None, old.temporary());
+    source.unwrap().save(old.path("stopped")).unwrap();
+    for file in ["live", "stopped"].map(|name| old.path(name)) {
+        let loaded = Backup::open(&file).unwrap().load(old.temporary()).unwrap();
+        assert_eq!(loaded.get().map(FileCounter::count), Some(20));
+        let new = Cluster::new(2, Durability::Disk);
+        let restore = |id| new.member(id).restore(&file).start().unwrap();
+        // An interrupted restore can be repeated.
+        drop(restore(0));
+        assert_eq!(add(&[0, 1].map(restore)[0]), 21);
+        assert_eq!(add(&new.start(false)[0]), 22);
+    }
+    assert_eq!(fs::read_dir(old.path("scratch")).unwrap().count(), 0);
+}
+
+#[test]
+fn a_failed_commit_stops_the_member_and_loses_nothing() {
+    let cluster = Cluster::new(1, Durability::Disk);
+    let node = cluster.start(true).remove(0);
+    let obstacle = cluster.only(0, "state-").join("current");
+    fs::create_dir(&obstacle).unwrap();
+    let _outcome = node.write(b"add".into()).wait();
+    let cause = node.join().wait().unwrap_err().to_string();
+    assert!(cause.contains("Is a directory"), "{cause}");
+    fs::remove_dir(obstacle).unwrap();
+    assert_eq!(add(&cluster.start(false)[0]), 2);
+}
+
+#[test]
+fn unsupported_settings_are_refused() {
+    let cluster = Cluster::new(1, Durability::Process);
+    for builder in [cluster.member(0), RawNode::on_disk(Group::loopback(1).unwrap(), 0, FileCounter::open)] {
+        assert!(matches!(builder.bootstrap(true).start(), Err(OpenError::OnDiskSettings)));
+    }
+}
+
+#[cfg(feature = "simulation")]
+#[test]
+fn a_temporary_machine_runs_in_the_simulator() {
+    use electrode_replica::testing::{Request, Simulation};
+    let cluster = Cluster::new(1, Durability::Memory);
+    let generate = |rng: &mut fastrand::Rng| match rng.u8(0..3) {
+        0 => Request::Read(b"count".to_vec()),
+        1 => Request::Write(b"later".to_vec()),
+        _ => Request::Write(b"add".to_vec()),
+    };
+    let simulation = Simulation::raw(move || cluster.temporary(), generate);
+    simulation.duration(std::time::Duration::from_millis(400)).run(0..electrode_testkit::by_tier(2, 10));
+}
