@@ -50,7 +50,8 @@ impl System {
         let listeners = (0..6).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<Result<Vec<_>, _>>()?;
         let mut addresses = listeners.into_iter().flat_map(|listener| listener.local_addr());
         let mut address = || addresses.next().expect("two for each node").to_string();
-        let nodes: Vec<_> = (1..=3).map(|id| hiqlite::Node { id, addr_raft: address(), addr_api: address() }).collect();
+        let nodes: Vec<_> =
+            (1..=3).map(|id| hiqlite::Node { id, addr_raft: address(), addr_api: address() }).collect();
         let start = |node_id: u64| {
             hiqlite::start_node(hiqlite::NodeConfig {
                 node_id,
@@ -77,7 +78,8 @@ impl System {
     /// Concurrent inserts share a transaction and its sync, as they do in the example.
     fn sqlite(dir: &Path) -> Result<Self, MachineError> {
         let mut connection = rusqlite::Connection::open(dir.join("data.sqlite"))?;
-        connection.execute_batch(&format!("PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL; {CREATE}"))?;
+        connection
+            .execute_batch(&format!("PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL; {CREATE}"))?;
         let (sender, requests) = mpsc::channel::<oneshot::Sender<()>>();
         std::thread::spawn(move || -> rusqlite::Result<()> {
             for first in &requests {
@@ -96,7 +98,9 @@ impl System {
 
     async fn insert(&self) -> Result<(), MachineError> {
         match self {
-            Self::Electrode(nodes) => assert_eq!(nodes[0].write(json!([[INSERT, VALUE]]).to_string().into()).await?, b"[[]]"),
+            Self::Electrode(nodes) => {
+                assert_eq!(nodes[0].write(json!([[INSERT, VALUE]]).to_string().into()).await?, b"[[]]")
+            }
             Self::Hiqlite(clients) => assert_eq!(clients[0].execute(INSERT, vec![VALUE.into()]).await?, 1),
             Self::Sqlite(requests) => {
                 let (done, committed) = oneshot::channel();
@@ -133,7 +137,10 @@ async fn run(system: &str, clients: usize, dir: &Path) -> Result<(), MachineErro
 
 fn measure(system: &str, clients: usize) -> Result<f64, MachineError> {
     let dir = tempfile::tempdir()?;
-    let output = Command::new(std::env::current_exe()?).args([system, &clients.to_string()]).arg(dir.path()).output()?;
+    let output = Command::new(std::env::current_exe()?)
+        .args([system, &clients.to_string()])
+        .arg(dir.path())
+        .output()?;
     let rate = String::from_utf8(output.stdout)?.trim().parse();
     Ok(rate.map_err(|_| format!("{system} failed: {}", String::from_utf8_lossy(&output.stderr)))?)
 }

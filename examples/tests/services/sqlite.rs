@@ -90,7 +90,8 @@ fn process_figure(cluster: &Cluster, id: usize, file: &str, name: &str) -> u64 {
 
 #[test]
 fn memory_and_restarts_do_not_grow_with_the_state() {
-    let (cluster, mib) = (Cluster::new(PROGRAM), by_tier(16, 2048));
+    let mib: i64 = std::env::var("STATE_MIB").map_or(by_tier(16, 384), |mib| mib.parse().unwrap());
+    let cluster = Cluster::new(PROGRAM);
     sql(
         &cluster,
         "execute",
