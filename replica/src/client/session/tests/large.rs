@@ -305,3 +305,43 @@ proptest! {
         feed(events);
     }
 }
+
+#[test]
+fn fragments_that_the_leader_discarded_after_its_ack_are_sent_again() {
+    let group = group();
+    let (mut session, _, mut now) = uploading(&group, 3);
+    let first = |session: &Session| match group.parse(session.packets().next().unwrap()) {
+        Some(Packet::Part(part)) => part.offset..part.offset + part.bytes.len() as u32,
+        other => panic!("{other:?}"),
+    };
+    let block = 4 * first(&session).end;
+    session.on_ack(&group, Some(0), &Sack { have: 0, ranges: [block..2 * block, 0..0, 0..0, 0..0] }, now);
+    // The first block has arrived, but the second is gone.
+    let sack = Sack { have: block, ..Sack::default() };
+    session.on_ack(&group, Some(0), &sack, now);
+    now += RETRY * 3;
+    assert_eq!(session.on_time(&group, now), Step::Send);
+    assert_eq!(session.on_ack(&group, Some(0), &sack, now), Step::Send);
+    assert_eq!(first(&session).start, block);
+}
+
+#[test]
+fn lost_acks_do_not_inflate_the_round_trip_time() {
+    let group = group();
+    let (mut session, _, mut now) = uploading(&group, 40);
+    let mut sack = Sack::default();
+    for round in 0..8 {
+        if let Some(Packet::Part(last)) = group.parse(session.packets().last().unwrap()) {
+            sack.have = last.offset + last.bytes.len() as u32;
+        }
+        if round > 0 {
+            assert!(session.resend_at() - now <= RETRY / 16, "round {round}");
+            now = session.resend_at();
+            assert_eq!(session.on_time(&group, now), Step::Send);
+        }
+        now += Duration::from_micros(100);
+        if session.on_ack(&group, Some(0), &sack, now) != Step::Send {
+            return assert!(round > 2);
+        }
+    }
+}
