@@ -12,7 +12,7 @@ use rmp::Marker;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::packed::{ignored_fields, is_shallow, skip_value, unpack_slice};
+use crate::packed::{ignored_fields, is_shallow, pack_into, skip_value, unpack_slice};
 pub use crate::packed::{pack, unpack};
 
 use crate::machine::{At, Changes, Ground, Halt, Image, RestoreError, StateMachine, Stats, Verb};
@@ -201,7 +201,7 @@ impl<A: App> Typed<A> {
             Ok(version) => rmp::encode::write_i8(&mut bytes, version)?,
             Err(_) => rmp::encode::write_i64(&mut bytes, A::VERSION.into())?,
         }
-        pack(command, &mut bytes)?;
+        pack_into(command, &mut bytes)?;
         Ok(bytes)
     }
 
@@ -214,6 +214,7 @@ impl<A: App> Typed<A> {
     ///
     /// Two kinds of commands are exempt. Those that an earlier release of this library encoded must replay as they were applied.
     /// Those of an earlier [`App::VERSION`] may have fields that the application has dropped on purpose.
+    #[inline]
     fn decode_strictly(bytes: &[u8]) -> Result<A::Command, RestoreError> {
         let (version, payload) = split_version(bytes)?;
         let decode = |payload: &[u8]| Self::decode_payload(version, payload);
@@ -224,6 +225,7 @@ impl<A: App> Typed<A> {
         Ok(command)
     }
 
+    #[inline]
     fn decode_payload(version: u32, bytes: &[u8]) -> Result<A::Command, RestoreError> {
         if version != A::VERSION {
             return A::upgrade_command(version, bytes);
@@ -237,7 +239,13 @@ impl<A: App> Typed<A> {
     }
 }
 
+#[inline(always)]
 fn split_version(mut command: &[u8]) -> Result<(u32, &[u8]), RestoreError> {
+    if let [marker, version @ ..=127, payload @ ..] = command
+        && *marker == Marker::I8.to_u8()
+    {
+        return Ok(((*version).into(), payload));
+    }
     let version =
         rmp::decode::read_int(&mut command).map_err(|error| RestoreError::Unreadable(error.to_string()))?;
     Ok((version, command))
@@ -250,7 +258,7 @@ impl<A: App> StateMachine for Typed<A> {
         }
         let command = Self::decode_strictly(command).map_err(|error| Halt(error.to_string()))?;
         // An answer that cannot be written is missing on every member alike.
-        if pack(&self.0.apply(command, at), answer).is_err() {
+        if pack_into(&self.0.apply(command, at), &mut *answer).is_err() {
             answer.clear();
         }
         Ok(())
@@ -258,7 +266,7 @@ impl<A: App> StateMachine for Typed<A> {
 
     fn read(&self, query: &[u8], answer: &mut Vec<u8>) {
         if let Ok(query) = unpack_slice(query)
-            && pack(&self.0.read(query), answer).is_err()
+            && pack_into(&self.0.read(query), &mut *answer).is_err()
         {
             answer.clear();
         }

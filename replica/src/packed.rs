@@ -29,6 +29,7 @@ pub(crate) fn unpack_slice<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Resto
     decode(&mut rmp_serde::Deserializer::from_read_ref(bytes))
 }
 
+#[inline]
 fn decode<'de, T: DeserializeOwned>(reader: impl serde::Deserializer<'de>) -> Result<T, RestoreError> {
     let mut unknown = None;
     let value = serde_ignored::deserialize(reader, |path| {
@@ -51,6 +52,11 @@ fn unknown_field(field: &str) -> RestoreError {
 ///
 /// Fails if the value cannot be serialised or `out` returns an error.
 pub fn pack<T: Serialize>(value: &T, out: &mut dyn std::io::Write) -> std::io::Result<()> {
+    pack_into(value, out)
+}
+
+/// Like [`pack`], without a virtual call for each byte string.
+pub(crate) fn pack_into<T: Serialize>(value: &T, out: impl std::io::Write) -> std::io::Result<()> {
     let mut out = rmp_serde::Serializer::new(out).with_struct_map();
     value.serialize(&mut out).map_err(std::io::Error::other)
 }
@@ -58,6 +64,9 @@ pub fn pack<T: Serialize>(value: &T, out: &mut dyn std::io::Write) -> std::io::R
 /// Whether values are nested no deeper than a request may be. A stranger can write more levels into a datagram than a stack has room
 /// for. What is cut short is for [`unpack`] to refuse.
 pub(crate) fn is_shallow(mut bytes: &[u8]) -> bool {
+    if bytes.len() <= DEPTH_MAX {
+        return true;
+    }
     // How many values are still to come, at each level.
     let mut open: Vec<u64> = Vec::new();
     while let Some((inside, rest)) = token(bytes) {

@@ -3,13 +3,17 @@
 //! Waking a thread on an idle CPU takes about as long as a round over the fast path, and much of that time is the waker's. A caller that
 //! stays awake spares the node's thread this, and wakes the other callers from within their runtime.
 
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
+use std::task::Poll;
 use std::time::{Duration, Instant};
 
-use tokio::sync::Semaphore;
+use tokio::sync::oneshot::{Receiver, error::RecvError};
+use tokio::sync::{Semaphore, SemaphorePermit};
 
-use super::handout::{Answer, hand_out};
+use super::handout::{Answer, Handed, hand_out, hand_out_alone};
 use super::queue::{Request, lock};
 
 /// A call polls for this many slices of the configured time. Its runtime's other tasks run before each.
@@ -50,47 +54,58 @@ impl BusyPoll {
         }
     }
 
-    /// Polls until `is_done` or the time is up. Returns at once if another caller polls, or if polling has been useless lately.
-    ///
-    /// A call that blocks a tokio thread never resumes from a yield, so the caller must wait for its response at the same time.
-    pub async fn run(&self, is_done: impl Fn() -> bool) {
-        let slice = self.slice();
-        if slice.is_zero()
-            || self.calls_to_skip.fetch_update(Relaxed, Relaxed, |calls| calls.checked_sub(1)).is_ok()
-        {
-            return;
-        }
-        let Ok(permit) = self.poller.try_acquire() else { return };
-        let mut wasted = Duration::ZERO;
-        for _ in 0..SLICES {
-            tokio::task::yield_now().await;
+    /// Returns `None` if another caller polls, or if polling has been useless lately.
+    pub fn try_claim(&self) -> Option<SemaphorePermit<'_>> {
+        let skip = || self.calls_to_skip.fetch_update(Relaxed, Relaxed, |calls| calls.checked_sub(1)).is_ok();
+        if self.slice_ns.load(Relaxed) == 0 || skip() { None } else { self.poller.try_acquire().ok() }
+    }
+
+    /// Waits for a response, and polls until the first responses arrive or the time is up.
+    pub async fn wait(
+        &self,
+        permit: SemaphorePermit<'_>,
+        mut completion: Receiver<Handed>,
+    ) -> Result<Handed, RecvError> {
+        let (slice, mut spent, mut responses) = (self.slice(), Duration::ZERO, Vec::new());
+        while responses.is_empty() && completion.is_empty() && spent < slice * SLICES {
+            // A call that blocks a tokio thread never resumes from the yield, so its response has to wake it.
+            let mut yielded = pin!(tokio::task::yield_now());
+            let resumed = poll_fn(|context| match Pin::new(&mut completion).poll(context) {
+                Poll::Pending => yielded.as_mut().poll(context).map(|()| None),
+                completed => completed.map(Some),
+            });
+            if let Some(completed) = resumed.await {
+                return completed;
+            }
             let start = Instant::now();
-            *lock(&self.responses) = Some(Vec::new());
+            *lock(&self.responses) = Some(responses);
             while lock(&self.responses).as_ref().is_some_and(Vec::is_empty)
-                && !is_done()
+                && completion.is_empty()
                 && start.elapsed() < slice
             {
                 std::thread::yield_now();
             }
-            let mut responses = lock(&self.responses).take().unwrap_or_default();
-            wasted += start.elapsed();
-            let is_late = wasted >= slice * SLICES;
-            if is_late || !responses.is_empty() || is_done() {
-                let backoff = self.backoff_calls.load(Relaxed);
-                let backoff = if is_late { (2 * backoff + 1).min(BACKOFF_CALLS_MAX) } else { backoff / 2 };
-                self.backoff_calls.store(backoff, Relaxed);
-                self.calls_to_skip.store(if is_late { backoff } else { 0 }, Relaxed);
-                // One of these callers polls next.
-                drop(permit);
-                return hand_out(&mut responses);
-            }
+            responses = lock(&self.responses).take().unwrap_or_default();
+            spent += start.elapsed();
         }
+        let (is_late, backoff) = (spent >= slice * SLICES, self.backoff_calls.load(Relaxed));
+        let backoff = if is_late { (2 * backoff + 1).min(BACKOFF_CALLS_MAX) } else { backoff / 2 };
+        self.backoff_calls.store(backoff, Relaxed);
+        self.calls_to_skip.store(if is_late { backoff } else { 0 }, Relaxed);
+        // One of these callers polls next.
+        drop(permit);
+        // Waking a task from within its runtime switches no threads, so the callers need not help.
+        if tokio::runtime::Handle::try_current().is_ok() {
+            hand_out_alone(&mut responses)
+        } else {
+            hand_out(&mut responses)
+        }
+        completion.await
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::pin::pin;
     use std::task::{Context, Waker};
 
     use super::super::queue::{Consumer, Mode};
@@ -120,11 +135,17 @@ mod tests {
 
     #[test]
     fn slow_responses_make_polling_rare() {
-        let (busy_poll, checks) = (BusyPoll::new(), AtomicU32::new(0));
+        let (busy_poll, mut polls) = (BusyPoll::new(), 0);
         busy_poll.set_slice(Duration::from_nanos(1));
-        (0..5000)
-            .for_each(|_| pollster::block_on(busy_poll.run(|| checks.fetch_add(1, Relaxed) == u32::MAX)));
-        assert!((1..200).contains(&checks.into_inner()));
+        for permit in (0..5000).filter_map(|_| busy_poll.try_claim()) {
+            let (_sender, completion) = tokio::sync::oneshot::channel();
+            let mut call = pin!(busy_poll.wait(permit, completion));
+            (0..=SLICES).for_each(|_| {
+                assert!(call.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending())
+            });
+            polls += 1;
+        }
+        assert!((11..50).contains(&polls), "{polls}");
     }
 
     #[test]

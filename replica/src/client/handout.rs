@@ -24,6 +24,11 @@ pub(crate) fn hand_out(answered: &mut Vec<(Request, Answer)>) {
     if answered.len() > 1 {
         return Arc::new(Handout(Mutex::new(std::mem::take(answered).into()))).go_on();
     }
+    hand_out_alone(answered);
+}
+
+/// Wakes the callers without their help.
+pub(crate) fn hand_out_alone(answered: &mut Vec<(Request, Answer)>) {
     for (request, answer) in answered.drain(..) {
         // Nobody waits for it any more.
         let _ = request.answer.send((answer, None));

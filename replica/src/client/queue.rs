@@ -1,9 +1,7 @@
 //! The submission queue, through which the threads of a process reach the thread of a node or client.
 
 use std::collections::VecDeque;
-use std::future::poll_fn;
 use std::io;
-use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{JoinHandle, ThreadId};
 use std::time::Instant;
@@ -132,15 +130,12 @@ impl Queue {
 
     /// Waits for the response to an enqueued request.
     pub async fn response(&self, completion: oneshot::Receiver<Handed>) -> Result<Vec<u8>, WriteError> {
-        let completion = Mutex::new(completion);
-        let (mut polling, mut is_polling) =
-            (pin!(self.busy_poll.run(|| !lock(&completion).is_empty())), true);
-        let completed = poll_fn(|context| {
-            is_polling =
-                is_polling && lock(&completion).is_empty() && polling.as_mut().poll(context).is_pending();
-            Pin::new(&mut *lock(&completion)).poll(context)
-        });
-        let (answer, others) = completed.await.map_err(|_| WriteError::Unknown(self.stop_reason()))?;
+        let completed = match self.busy_poll.try_claim() {
+            // The box keeps the futures of all other calls small.
+            Some(permit) => Box::pin(self.busy_poll.wait(permit, completion)).await,
+            None => completion.await,
+        };
+        let (answer, others) = completed.map_err(|_| WriteError::Unknown(self.stop_reason()))?;
         if let Some(others) = others {
             others.go_on();
         }

@@ -344,7 +344,7 @@ impl<C> Session<C> {
         let payload_bytes = group.payload_bytes(self.short_for > 0) - self.headroom;
         if command.len() <= if is_near { NEAR_BYTES_MAX } else { part_bytes_max(payload_bytes) } {
             let request = ClientRequest { client: self.id, request: self.request, attempt: 0, command };
-            group.encode_request(&request, &mut self.packet);
+            group.prepare_request(&request, &mut self.packet);
         } else {
             let upload =
                 Upload::new(command, if is_near { NEAR_BYTES_MAX } else { payload_bytes }, self.target);

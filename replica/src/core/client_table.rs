@@ -120,7 +120,7 @@ impl ClientTable {
         let session = &mut self.sessions[slot as usize];
         session.request = request;
         self.long_bytes = self.long_bytes + long_bytes(&self.result) - long_bytes(session.result.as_slice());
-        session.result = Kept::new(&self.result);
+        session.result.set(&self.result);
         while self.long_bytes > LONG_BYTES_MAX {
             self.trim_next();
         }

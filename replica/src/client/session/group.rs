@@ -230,13 +230,17 @@ impl Group {
 
     /// Appends a datagram to `out`.
     pub(super) fn append(&self, out: &mut Vec<u8>, body: impl FnOnce(&mut Vec<u8>)) {
+        self.seal(self.append_unsealed(out, body));
+    }
+
+    fn append_unsealed<'a>(&self, out: &'a mut Vec<u8>, body: impl FnOnce(&mut Vec<u8>)) -> &'a mut [u8] {
         let start = out.len();
         out.resize(start + HEADER_BYTES, 0);
         body(out);
         let payload_bytes = (out.len() - start - HEADER_BYTES) as u16;
         let header = self.origin.message(View(0), ReplicaSet::EMPTY, payload_bytes);
         out[start..start + HEADER_BYTES].copy_from_slice(header.as_bytes());
-        self.seal(&mut out[start..]);
+        &mut out[start..]
     }
 
     /// Writes the datagram of a payload into `out`.
@@ -256,7 +260,14 @@ impl Group {
 
     /// Writes a request's datagram into `out`. The command was checked.
     pub fn encode_request(&self, request: &ClientRequest<'_>, out: &mut Vec<u8>) {
-        self.encode(out, |out| {
+        self.prepare_request(request, out);
+        self.seal(out);
+    }
+
+    /// Like [`Self::encode_request`], but leaves authentication to [`Self::set_attempt`].
+    pub(super) fn prepare_request(&self, request: &ClientRequest<'_>, out: &mut Vec<u8>) {
+        out.clear();
+        self.append_unsealed(out, |out| {
             request.encode(out).expect("a checked command is shorter than 64 KiB");
         });
     }

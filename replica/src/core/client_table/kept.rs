@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 const SHORT_BYTES: usize = 22;
 
-/// A byte string that never changes.
+/// A byte string that is cheap to clone.
 #[derive(Clone, Debug)]
 pub(super) enum Kept {
     Short { length: u8, bytes: [u8; SHORT_BYTES] },
@@ -17,13 +17,14 @@ const _: () = assert!(size_of::<Kept>() == 24);
 impl Kept {
     pub(super) const EMPTY: Self = Self::Short { length: 0, bytes: [0; SHORT_BYTES] };
 
-    pub(super) fn new(result: &[u8]) -> Self {
-        if result.len() > SHORT_BYTES {
-            return Self::Long(result.into());
+    /// Writes in place, because moving bytes that were just copied stalls the CPU.
+    #[inline]
+    pub(super) fn set(&mut self, result: &[u8]) {
+        *self = if result.len() > SHORT_BYTES { Self::Long(result.into()) } else { Self::EMPTY };
+        if let Self::Short { length, bytes } = self {
+            bytes[..result.len()].copy_from_slice(result);
+            *length = result.len() as u8;
         }
-        let mut bytes = [0; SHORT_BYTES];
-        bytes[..result.len()].copy_from_slice(result);
-        Self::Short { length: result.len() as u8, bytes }
     }
 
     pub(super) fn as_slice(&self) -> &[u8] {
@@ -41,8 +42,10 @@ mod tests {
     #[test]
     fn every_length_is_kept() {
         let bytes: Vec<u8> = (0..60).collect();
-        for length in 0..=bytes.len() {
-            assert_eq!(Kept::new(&bytes[..length]).as_slice(), &bytes[..length]);
+        let mut kept = Kept::EMPTY;
+        for length in (0..=bytes.len()).chain((0..bytes.len()).rev()) {
+            kept.set(&bytes[..length]);
+            assert_eq!(kept.as_slice(), &bytes[..length]);
         }
     }
 }
