@@ -198,6 +198,10 @@ impl DiskStateMachine for Database {
 fn is_denied(context: &AuthContext<'_>, writes: bool) -> bool {
     use AuthAction::*;
     match context.action {
+        // ALTER TABLE runs this itself.
+        Pragma { pragma_name: "quick_check", .. } => false,
+        // An exhausted AUTOINCREMENT looks like a full disk.
+        CreateTable { table_name } => table_name == "sqlite_sequence",
         Transaction { .. }
         | Savepoint { .. }
         | Pragma { .. }
@@ -241,8 +245,8 @@ fn run_statements(connection: &Connection, request: &[u8]) -> Result<Vec<u8>, Ma
         let [Value::String(sql), parameters @ ..] = &statement[..] else {
             return Err("expected [sql, parameter, ...]".into());
         };
-        // The prefix keeps a client from reusing this module's cached statements, which are authorised already.
-        let mut prepared = connection.prepare_cached(&format!("/**/{sql}"))?;
+        // The suffix keeps a client from reusing this module's cached statements, which are authorised already.
+        let mut prepared = connection.prepare_cached(&format!("{sql};"))?;
         let mut lines = Vec::new();
         let mut rows = prepared.query(params_from_iter(parameters.iter().map(to_sql)))?;
         bytes += 3;

@@ -61,10 +61,12 @@ fn inserts_apply_exactly_once_through_leader_kills() {
 fn a_statement_that_could_diverge_fails_its_whole_command() {
     let cluster = Cluster::new(PROGRAM);
     sql(&cluster, "execute", json!([["CREATE TABLE t (n DEFAULT CURRENT_TIMESTAMP)"]]));
+    assert_eq!(sql(&cluster, "execute", json!([["ALTER TABLE t ADD m AS (1) CHECK (m > 0);"]])), json!([[]]));
     let endless = "WITH RECURSIVE r(n) AS (SELECT 1 UNION ALL SELECT n FROM r) SELECT count(*) FROM r";
     for (statement, cause) in [
         ("INSERT INTO t VALUES (random())", "not deterministic"),
         ("INSERT INTO t DEFAULT VALUES", "not deterministic"),
+        ("CREATE TABLE u (n INTEGER PRIMARY KEY AUTOINCREMENT)", "not authorized"),
         ("COMMIT", "not authorized"),
         ("DROP TABLE _batches", "not authorized"),
         ("CREATE TEMP TABLE u (n)", "not authorized"),
