@@ -411,7 +411,7 @@ impl Image {
         Self { verifier: Some(Arc::new(verify)), ..self }
     }
 
-    /// Sets the approximate encoded size, so that memory can be allocated up front.
+    /// Sets the approximate encoded size, so that memory can be allocated up front. An exact size saves one encoding.
     #[must_use]
     pub fn with_bytes(self, bytes: usize) -> Self {
         Self { bytes_hint: bytes, ..self }

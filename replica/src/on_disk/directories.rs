@@ -81,7 +81,7 @@ impl Directories {
         self.keep(&directory, op);
         if !directory.path.is_dir() {
             if op > 0 {
-                return Err(format!("{} is missing", name(id)).into());
+                return Err(format!("{} is missing: put it back, or replace this member", name(id)).into());
             }
             fs::create_dir(&directory.path)?;
             self.sync(&directory)?;

@@ -13,6 +13,8 @@ use crate::node::inspect::{LocalState, Task};
 
 /// No further call starts after this time.
 const SLICE: Duration = Duration::from_millis(5);
+/// The same outside of a view. Joining one can take many round trips, and each waits for a slice.
+const VIEW_CHANGE_SLICE: Duration = Duration::from_micros(100);
 /// Calls between two readings of the clock, at most.
 const CALLS_PER_CHECK: u32 = 16;
 /// Jobs between two sends, at most: committed ops release reads and wake tasks.
@@ -71,6 +73,7 @@ pub(super) struct Work<M> {
     tasks: Vec<(Task, MachineCall)>,
     is_loaded: bool,
     started_ns: u64,
+    slice: Duration,
     /// Nobody waits for a follower whose kernel acknowledges, so it offers the CPU to other threads.
     courtesy: Option<Courtesy>,
     outcome: std::thread::Result<()>,
@@ -80,12 +83,12 @@ impl<M: StateMachine> Work<M> {
     /// Makes at least one call.
     #[inline(never)]
     pub fn run_slice(&mut self, is_overdue: &dyn Fn() -> bool) {
-        let Self { job, tasks, is_loaded, courtesy, .. } = self;
+        let Self { job, tasks, is_loaded, courtesy, slice, .. } = self;
         let (mut calls, mut is_over, start) = (0u32, false, Instant::now());
         let mut may_continue = || {
             if calls == 1 || (calls > 0 && calls.is_multiple_of(CALLS_PER_CHECK)) {
                 courtesy.iter_mut().for_each(Courtesy::after_step);
-                is_over = start.elapsed() >= SLICE;
+                is_over = start.elapsed() >= *slice;
             }
             calls += 1;
             calls == 1 || !(is_over || is_overdue())
@@ -165,13 +168,14 @@ impl<M: StateMachine> Driver<M> {
         }
         let kernel_acks = self.endpoint.logs_in_kernel() && !self.waits_for_syncs();
         let courtesy = (kernel_acks && !self.replica.is_leading()).then(Courtesy::default);
-        Some(Work { job, tasks, is_loaded: progress.1, started_ns, courtesy, outcome: Ok(()) })
+        let slice = if self.replica.is_led() { SLICE } else { VIEW_CHANGE_SLICE };
+        Some(Work { job, tasks, is_loaded: progress.1, started_ns, slice, courtesy, outcome: Ok(()) })
     }
 
     /// Returns whether the work has used up its slice. Resumes a panic of the application.
     pub(super) fn finish_work(&mut self, mut work: Work<M>) -> bool {
         let now = self.endpoint.now_ns();
-        let was_slow = Duration::from_nanos(now - work.started_ns) >= SLICE;
+        let was_slow = Duration::from_nanos(now - work.started_ns) >= work.slice;
         if was_slow {
             self.read_clocks();
         }
