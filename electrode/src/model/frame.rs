@@ -121,10 +121,13 @@ impl Datagram {
     /// F1: the checksum field is the pseudo-header's sum, as a local virtual peer leaves it, or the sum
     /// over everything is right. (A zero field did not get past [`parse`].)
     pub fn checksum_is_right(&self, frame: &[u8]) -> bool {
+        self.checksum_is_partial(frame) || self.checksum_is_full(frame)
+    }
+
+    /// Whether the checksum field covers the whole datagram. By chance, it can equal the partial checksum too.
+    pub fn checksum_is_full(&self, frame: &[u8]) -> bool {
         let udp = &frame[self.udp.clone()];
-        let field = u16::from_be_bytes([udp[6], udp[7]]);
-        let sum = pseudo_sum(self.from.ip(), self.to.ip(), udp.len());
-        field == fold(sum) || fold(sum + sum_of(udp)) == 0xffff
+        fold(pseudo_sum(self.from.ip(), self.to.ip(), udp.len()) + sum_of(udp)) == 0xffff
     }
 
     /// Whether the checksum field covers the pseudo-header only.

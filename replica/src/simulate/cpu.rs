@@ -205,7 +205,7 @@ impl World {
         }
         let Ok(datagram) = frame::parse(frame, machine.addr) else { return };
         // What comes by a cable has the whole sum.
-        if !datagram.checksum_is_right(frame) || datagram.checksum_is_partial(frame) {
+        if !datagram.checksum_is_full(frame) {
             return;
         }
         let full = machine.inbox.len() >= self.weather.socket_room || self.staged_full(node);
