@@ -6,9 +6,8 @@
 use super::key::{Key, Name};
 use super::pairs::Pair;
 
-const SHARD_BITS: u32 = 9;
-/// A smaller map has one shard, which keeps it cheap to create and to clone.
-const SPLIT_PAIRS: usize = 256;
+/// At each of these sizes, a map grows to twice as many shards as pairs. A small map thus stays cheap to create and to clone.
+const SPLIT_PAIRS: [usize; 3] = [8, 32, 256];
 
 /// A write checks at each level that no snapshot shares the node. Without weak references, that check is a plain load.
 type Shard = imbl::GenericOrdMap<Key, Pair, archery::ArcTK>;
@@ -27,7 +26,7 @@ impl Default for PairMap {
 
 impl PairMap {
     fn index(&self, hash: u64) -> usize {
-        (hash >> (u64::BITS - SHARD_BITS)) as usize & (self.shards.len() - 1)
+        (((hash >> 32) * self.shards.len() as u64) >> 32) as usize
     }
 
     fn shard_mut(&mut self, hash: u64) -> &mut Shard {
@@ -54,8 +53,8 @@ impl PairMap {
     }
 
     pub fn insert(&mut self, key: Key, pair: Pair) {
-        if self.len == SPLIT_PAIRS && self.shards.len() == 1 {
-            let whole = std::mem::replace(&mut self.shards, vec![Shard::default(); 1 << SHARD_BITS]);
+        if SPLIT_PAIRS.contains(&self.len) && self.shards.len() < self.len {
+            let whole = std::mem::replace(&mut self.shards, vec![Shard::default(); 2 * self.len]);
             whole
                 .into_iter()
                 .flatten()
@@ -85,9 +84,9 @@ mod tests {
 
     #[test]
     fn the_split_keeps_the_order_and_leaves_clones_alone() {
-        let keys: Vec<_> = (0..4 * SPLIT_PAIRS).map(usize::to_le_bytes).collect();
+        let keys: Vec<_> = (0..1000).map(usize::to_le_bytes).collect();
         let (mut map, mut clones) = (PairMap::default(), Vec::new());
-        for chunk in keys.chunks(SPLIT_PAIRS / 2) {
+        for chunk in keys.chunks(5) {
             for key in chunk {
                 map.insert(
                     Name::new(key).to_key(),
@@ -99,11 +98,12 @@ mod tests {
         assert!(keys.iter().all(|key| *map.remove(Name::new(key)).unwrap().1.value == *key));
         assert_eq!((map.len(), map.iter().count()), (0, 0));
         for (chunks, map) in (1..).zip(clones) {
-            let mut hashes: Vec<_> =
-                keys[..chunks * SPLIT_PAIRS / 2].iter().map(|key| Name::new(key).hash).collect();
+            let mut hashes: Vec<_> = keys[..chunks * 5].iter().map(|key| Name::new(key).hash).collect();
             hashes.sort_unstable();
             assert_eq!(map.len(), hashes.len());
-            assert!(map.iter_from(hashes[99]).map(|(key, _)| key.hash()).eq(hashes[99..].iter().copied()));
+            assert!(
+                map.iter_from(hashes[chunks]).map(|(key, _)| key.hash()).eq(hashes[chunks..].iter().copied())
+            );
             assert!(
                 hashes
                     .iter()
