@@ -69,11 +69,13 @@ pub enum Reason {
     /// No leader accepted the request in time.
     #[error(
         "no replica accepted the request in time: {0}; check that a majority is running with this \
-         cluster.toml"
+         cluster.toml, and that the leader is not overloaded or replaying its log"
     )]
     NotServed(&'static str),
     /// No response arrived in time.
-    #[error("no response within {waited_ms} ms; check that a majority is running")]
+    #[error(
+        "no response within {waited_ms} ms; check that a majority is running, and that the leader's state machine keeps up"
+    )]
     TimedOut {
         /// The time waited, in milliseconds.
         waited_ms: u64,
