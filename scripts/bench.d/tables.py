@@ -1,5 +1,6 @@
 """Defines the Markdown tables of a benchmark series. Each table function yields its header, then its rows."""
 
+import shlex
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -201,7 +202,7 @@ def render(name: str, directory: Path) -> str:
             lines.insert(1, "|---" * len(header) + "|\n")
             blocks.append("".join(lines))
         if steps:
-            blocks.append("```sh\n" + "".join(f"{series.commands[step]}  # {step}\n" for step in steps) + "```\n")
+            blocks.append("```sh\n" + "".join(f"{shlex.join(series.commands[step].split())}  # {step}\n" for step in steps) + "```\n")
     except KeyError as error:
         raise ReportError(f"table {name}: the reports lack {error}") from error
     return "\n".join(blocks)
