@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use std::num::NonZeroU64;
 use std::ops::Range;
 
-use zerocopy::IntoBytes;
+use zerocopy::{FromBytes, IntoBytes};
 
 use self::gso::{Datagram, GsoBatch, longest};
 use self::refusals::Refusals;
@@ -226,27 +226,47 @@ impl Endpoint {
     ///
     /// [`Error::TooLarge`] if the payload is too large.
     pub fn send_message(&mut self, to: SocketAddr, payload: &[u8]) -> Result<()> {
-        self.check_size(payload)?;
+        self.send_messages(to, [payload])
+    }
+
+    /// Queues several application messages for one address. That costs less than [`Self::send_message`] for each.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::TooLarge`] at the first payload that is too large. The earlier ones are queued.
+    pub fn send_messages<'a>(
+        &mut self,
+        to: SocketAddr,
+        payloads: impl IntoIterator<Item = &'a [u8]>,
+    ) -> Result<()> {
         self.queue_gso_batch();
         let targets = (0..).map(ReplicaId).zip(&self.config.members);
         let targets: ReplicaSet =
             targets.filter(|(_, home)| same_address(**home, to)).map(|(id, _)| id).collect();
-        let header = self.sender.origin.message(self.gate.view(), targets, payload.len() as u16);
-        let header = self.counted(header);
-        let (narrow, bytes) = self.monitor.too_long_for(payload, targets);
-        if !narrow.is_empty() {
-            self.queue_fragments(&header, payload, bytes, targets);
-            return Ok(());
-        }
-        match targets.is_empty() {
-            true => self.stats.sent.outside += 1,
-            false => self.stats.sent.messages += 1,
-        }
-        self.sender.refusals.ask(targets);
-        let staged = self.socket.stage(&[header.as_bytes(), payload]);
-        match self.sender.is_paced && !targets.is_empty() {
-            true => self.socket.queue(&staged, to),
-            false => self.socket.queue_joining(&staged, to),
+        let common = self.sender.origin.message(self.gate.view(), targets, 0);
+        for payload in payloads {
+            self.check_size(payload)?;
+            let header = self.counted(Header { payload_bytes: (payload.len() as u16).into(), ..common });
+            if targets.is_empty() {
+                self.stats.sent.outside += 1;
+            } else {
+                let (narrow, bytes) = self.monitor.too_long_for(payload, targets);
+                if !narrow.is_empty() {
+                    self.queue_fragments(&header, payload, bytes, targets);
+                    continue;
+                }
+                self.stats.sent.messages += 1;
+                self.sender.refusals.ask(targets);
+            }
+            // Copying a header that was just written would stall the CPU, so the fields that vary are set in place.
+            let staged = self.socket.stage(&[common.as_bytes(), payload]);
+            let (copy, _) =
+                Header::mut_from_prefix(self.socket.staged_mut(&staged)).expect("a header was staged");
+            (copy.payload_bytes, copy.round_tag) = (header.payload_bytes, header.round_tag);
+            match self.sender.is_paced && !targets.is_empty() {
+                true => self.socket.queue(&staged, to),
+                false => self.socket.queue_joining(&staged, to),
+            }
         }
         Ok(())
     }

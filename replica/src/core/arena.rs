@@ -1,6 +1,6 @@
 //! Small byte strings without an allocation each: they are cut from a large buffer, which is freed (or
 //! reused) once the last of them is gone. Suits what is dropped in about the order in which it was made:
-//! log payloads and replies.
+//! log payloads and queued reads.
 
 use bytes::{Bytes, BytesMut};
 

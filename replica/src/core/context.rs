@@ -1,6 +1,5 @@
 //! What every component needs: the configuration, the time and the output queue.
 
-use std::collections::VecDeque;
 use std::net::SocketAddr;
 
 use bytes::BytesMut;
@@ -9,8 +8,8 @@ use electrode::types::{ReplicaId, ReplicaSet};
 use super::action::{Action, Warning};
 use super::arena::Arena;
 use super::config::ReplicaConfig;
-use super::log::LogEntry;
 use super::news::News;
+use super::output::Output;
 use super::plant::Plant;
 use super::status::Counters;
 use super::tally::Tally;
@@ -36,13 +35,12 @@ pub struct Context {
     pub responses: Tally,
     /// Backs log entries and queued reads.
     pub payloads: Arena,
-    datagrams: Arena,
-    actions: VecDeque<Action>,
+    pub output: Output,
 }
 
 impl Context {
     pub fn new(now: u64, config: ReplicaConfig) -> Self {
-        let (counters, responses, payloads, datagrams, actions) = Default::default();
+        let (counters, responses, payloads, output) = Default::default();
         let removed = config.past.places.removed().without(config.me);
         Self {
             config,
@@ -54,8 +52,7 @@ impl Context {
             counters,
             responses,
             payloads,
-            datagrams,
-            actions,
+            output,
         }
     }
 
@@ -79,7 +76,7 @@ impl Context {
     }
 
     pub fn push(&mut self, action: Action) {
-        self.actions.push_back(action);
+        self.output.push(action);
     }
 
     pub fn report(&mut self, event: News) {
@@ -107,22 +104,6 @@ impl Context {
 
     /// Queues a datagram of at most `bytes_max` for a client.
     pub fn send_datagram(&mut self, to: SocketAddr, bytes_max: usize, write: impl FnOnce(&mut BytesMut)) {
-        let bytes = self.datagrams.build(bytes_max, write);
-        self.push(Action::Reply { to, bytes });
-    }
-
-    #[inline]
-    pub fn pop(&mut self) -> Option<Action> {
-        self.actions.pop_front()
-    }
-
-    /// Removes the next append from the queue, unless a log has to be installed before it.
-    pub fn pop_append(&mut self) -> Option<LogEntry> {
-        let writes_log = |action: &Action| matches!(action, Action::LogAppend(_) | Action::InstallLog { .. });
-        let at = self.actions.iter().position(writes_log)?;
-        match matches!(self.actions[at], Action::LogAppend(_)).then(|| self.actions.remove(at))? {
-            Some(Action::LogAppend(entry)) => Some(entry),
-            _ => None,
-        }
+        self.output.push_reply(to, bytes_max, write);
     }
 }

@@ -35,6 +35,7 @@ mod membership;
 mod messages;
 mod news;
 mod normal;
+mod output;
 mod pace;
 mod past;
 mod peers;
@@ -119,7 +120,7 @@ impl<M: StateMachine> Replica<M> {
     ///
     /// Queued requests become Prepares only when no other action is left, so a burst of requests shares a batch.
     pub fn next_action(&mut self) -> Option<Action> {
-        self.ctx.pop().or_else(|| {
+        self.ctx.output.pop().or_else(|| {
             self.upgrade_new_group();
             let time_ms = self.cluster_time_ms();
             if self.state.is_leader() {
@@ -130,13 +131,22 @@ impl<M: StateMachine> Replica<M> {
             } else if self.state.is_follower() && !self.reads.quorum.is_idle() {
                 self.advance_quorum_reads();
             }
-            self.ctx.pop()
+            self.ctx.output.pop()
         })
+    }
+
+    /// If the next actions are replies to one address, passes them to `send`. That costs less than [`Self::next_action`] for each.
+    #[inline]
+    pub(crate) fn next_replies<R>(
+        &mut self,
+        send: impl FnOnce(std::net::SocketAddr, &mut dyn Iterator<Item = &[u8]>) -> R,
+    ) -> Option<R> {
+        self.ctx.output.pop_replies(send)
     }
 
     /// Takes the next batch for storage out of turn, if no earlier action concerns the log.
     pub fn next_logged(&mut self) -> Option<log::LogEntry> {
-        self.ctx.pop_append()
+        self.ctx.output.pop_append()
     }
 
     /// When [`Self::on_tick`] next has something to do.

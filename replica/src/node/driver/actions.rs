@@ -1,9 +1,13 @@
 //! What the replica wants done, carried out in order.
 
-use electrode::Round;
+use std::net::SocketAddr;
+
 use electrode::types::OpNumber;
+use electrode::{Endpoint, Round};
 
 use super::diagnostics::report;
+use super::inbox::Inbox;
+use super::local::Local;
 use super::persistence::EventSink;
 use super::{Driver, DriverError, send_to};
 use crate::core::plant::Plant;
@@ -42,6 +46,18 @@ impl<M: StateMachine> Driver<M> {
             if !self.plants.has(Plant::P23) {
                 self.read_cache.update(&mut self.endpoint, &mut self.replica, self.timer.start_ns);
             }
+            let Self { replica, endpoint, inbox: Inbox { observer, local, .. }, .. } = self;
+            if let Some(sent) = replica.next_replies(|to, replies| {
+                let observed = replies.inspect(|reply| {
+                    if let Some(observer) = observer {
+                        observer.action(&Action::Reply { to, bytes: reply.to_vec().into() });
+                    }
+                });
+                send_replies(endpoint, local, to, observed)
+            }) {
+                sent?;
+                continue;
+            }
             let Some(action) = self.replica.next_action() else { return Ok(()) };
             if let Some(observer) = &mut self.inbox.observer {
                 observer.action(&action);
@@ -66,10 +82,9 @@ impl<M: StateMachine> Driver<M> {
                 Action::Send { to, message } => {
                     send_to(&mut self.endpoint, &mut self.inbox.events, to, &codec::encode(&message))?
                 }
-                Action::Reply { to, bytes } if to.port() == 0 => {
-                    self.inbox.local.iter_mut().for_each(|local| local.reply(to, &bytes));
+                Action::Reply { to, bytes } => {
+                    send_replies(&mut self.endpoint, &mut self.inbox.local, to, [&*bytes])?
                 }
-                Action::Reply { to, bytes } => self.endpoint.send_message(to, &bytes)?,
                 Action::OpenGate { role, view, leader, last_op, .. } => {
                     if self.endpoint.keeps_log() {
                         // The kernel says from now on that all this is held.
@@ -139,4 +154,20 @@ impl<M: StateMachine> Driver<M> {
         frozen?;
         Ok(())
     }
+}
+
+/// Clients in this process have port 0.
+fn send_replies<'a>(
+    endpoint: &mut Endpoint,
+    local: &mut Option<Local>,
+    to: SocketAddr,
+    replies: impl IntoIterator<Item = &'a [u8]>,
+) -> electrode::Result<()> {
+    if to.port() != 0 {
+        return endpoint.send_messages(to, replies);
+    }
+    if let Some(local) = local {
+        replies.into_iter().for_each(|reply| local.reply(to, reply));
+    }
+    Ok(())
 }
