@@ -81,6 +81,25 @@ pub enum Error {
     /// not acknowledged. The gate is frozen.
     #[error("logged entries were not persisted and are not acknowledged: stop this replica")]
     NotKept,
+    /// The directory of a [`Transport`](crate::transport::Transport) cannot be used.
+    #[error("directory {}: {source}", path.display())]
+    Directory {
+        /// The directory.
+        path: std::path::PathBuf,
+        /// The cause.
+        source: io::Error,
+    },
+    /// A peer knows a later process of this member.
+    #[error(
+        "a peer knows incarnation {known} of this member, but this process is incarnation {incarnation}: \
+         another process has the same ID, or the directory was lost and the clock is behind"
+    )]
+    Superseded {
+        /// This process's incarnation.
+        incarnation: u32,
+        /// The incarnation that the peer knows.
+        known: u32,
+    },
     /// A system call failed.
     #[error("{what}: {source}")]
     Io {

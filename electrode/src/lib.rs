@@ -36,13 +36,14 @@
 //! A real leader keeps what it sent, and calls [`Endpoint::resend`] after packet loss. `examples/quorum.rs` is
 //! a complete program, and `examples/log` is a replicated log with elections and recovery. Both create their
 //! own virtual hosts: `cargo run -p electrode --features fabric --example log`. In the repository,
-//! `docs/protocol.md` lists the 16 requirements that your protocol must meet.
+//! `docs/protocol.md` lists the requirements that your protocol must meet.
 //!
 //! # API overview
 //!
 //! - [`Endpoint`] is the main handle, and `AsyncEndpoint` (feature `tokio`) its async wrapper. A leader
 //!   broadcasts a [`Round`], and polling delivers each [`Event`]. The [`Gate`](endpoint::Gate) freezes, drains
 //!   and reopens the fast path around a view change.
+//! - [`transport`] adds retransmission, fragmentation and incarnations. Start there to adapt a consensus library.
 //! - [`config`] configures an endpoint. [`types`] defines views, op numbers and replica IDs.
 //! - [`probe`] reports what this host supports and which backend `auto` would choose. [`inspect`] lists the
 //!   attached programs. The `elecctl` tool shows both.
@@ -97,11 +98,12 @@
 //!   crash. With [`Acks::ByCaller`](config::Acks::ByCaller), you can sync it to disk first.
 //! - Without keys ([`auth`]), only source addresses are checked, so the network must prevent spoofing. Keys
 //!   authenticate members, and [`config::EndpointConfig::client_keys`] clients. Nothing is encrypted.
-//! - The library does not retransmit or elect leaders. [`flow`] tells you what to retransmit, and when.
+//! - The library does not elect leaders. An [`Endpoint`] does not retransmit: use [`transport`], or let [`flow`] tell you when to.
 
 // In the order of the front page, which docs.rs keeps.
 pub mod config;
 pub mod endpoint;
+pub mod transport;
 pub mod types;
 
 pub mod inspect;

@@ -129,6 +129,12 @@ impl Leader {
         self.rounds.push_back(InFlight { round, votes: ReplicaSet::EMPTY });
     }
 
+    pub fn abandon(&mut self, op: OpNumber) {
+        while self.rounds.front().is_some_and(|oldest| !oldest.round.independent && oldest.round.last <= op) {
+            self.rounds.pop_front();
+        }
+    }
+
     /// Last op broadcast in this opening.
     pub fn sent(&self) -> OpNumber {
         self.sent

@@ -356,6 +356,15 @@ impl Endpoint {
         self.leader.in_flight()
     }
 
+    /// Discards the cumulative rounds up to `op` without an [`Event::Quorum`]. Their acks still count in [`Self::acked`].
+    pub(crate) fn abandon_rounds(&mut self, op: OpNumber) {
+        self.leader.abandon(op);
+    }
+
+    pub(crate) fn quorum_window(&self) -> u32 {
+        self.config.quorum_window
+    }
+
     /// Returns the endpoint's time in nanoseconds: `CLOCK_MONOTONIC`, except in a simulation.
     pub fn now_ns(&self) -> u64 {
         self.clock.now_ns()

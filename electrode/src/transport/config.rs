@@ -1,0 +1,43 @@
+//! The transport's settings.
+
+use std::path::PathBuf;
+
+use crate::config::EndpointConfig;
+
+/// What a follower's acknowledgement guarantees.
+#[derive(Copy, Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Durability {
+    /// The caller has [persisted](super::Transport::set_persisted) the record.
+    #[default]
+    Synced,
+    /// The record survives a crash of the process. The kernel acknowledges it, and its log is pinned. After a crash of the host,
+    /// the member [is recovering](super::Transport::is_recovering).
+    Process,
+    /// The record is in memory. The kernel acknowledges it. This is for protocols that have no storage.
+    Memory,
+}
+
+/// The configuration of a [`Transport`](super::Transport).
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Config {
+    /// The members, backend and keys. The transport overrides `acks`, `incarnation` and `peer_incarnation`.
+    pub endpoint: EndpointConfig,
+    /// A directory for this member alone, which must last as long as its log.
+    pub dir: PathBuf,
+    /// What this member's acknowledgements guarantee.
+    pub durability: Durability,
+    /// Where [`Durability::Process`] pins the kernel log: a directory on a BPF file system, by default [`crate::kept::DIR`].
+    pub pin_dir: PathBuf,
+    /// Whether the caller has a log from an earlier run. [`Durability::Process`] then treats an empty `dir` as lost.
+    pub has_log: bool,
+}
+
+impl Config {
+    /// Creates a configuration with [`Durability::Synced`].
+    pub fn new(endpoint: EndpointConfig, dir: impl Into<PathBuf>) -> Self {
+        let (durability, pin_dir) = (Durability::default(), crate::kept::DIR.into());
+        Self { endpoint, dir: dir.into(), durability, pin_dir, has_log: false }
+    }
+}

@@ -1,0 +1,215 @@
+//! What the transport keeps across restarts: its incarnation, and acknowledged records that the caller has not persisted (X4, X5).
+
+use std::fs::{self, File};
+use std::hash::{BuildHasher, RandomState};
+use std::io::{self, ErrorKind, Write};
+use std::os::fd::AsRawFd;
+use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
+
+use serde::{Deserialize, Serialize};
+
+use super::journal::Journal;
+use super::wire::Assembler;
+use super::{Config, Durability, Record};
+use crate::types::{OpNumber, View};
+use crate::{Error, Event, Result, kept};
+
+const STATE_FILE: &str = "transport.toml";
+const SCHEMA: u32 = 1;
+const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
+
+/// Where the acknowledged records are.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "state", rename_all = "kebab-case")]
+enum Acknowledged {
+    /// The caller has persisted all of them.
+    Persisted,
+    /// The rest is in the journal, which is synced and ends at this op.
+    Journaled { op: u64 },
+    /// The rest is in the journal and, with eBPF, the pinned log. It lasts until the host reboots.
+    Volatile { boot_id: String, is_pinned: bool },
+    /// Some may be lost.
+    Incomplete,
+}
+
+#[derive(Serialize, Deserialize)]
+struct State {
+    schema: u32,
+    incarnation: u32,
+    pinned_log: Option<PathBuf>,
+    acknowledged: Acknowledged,
+}
+
+pub(super) struct Directory {
+    path: PathBuf,
+    /// Holds the lock.
+    handle: File,
+    state: State,
+    journal: Journal,
+}
+
+fn failure(path: &Path) -> impl Fn(io::Error) -> Error {
+    move |source| Error::Directory { path: path.into(), source }
+}
+
+impl Directory {
+    /// Starts the next incarnation. Returns the records that the previous one acknowledged and may not have persisted.
+    pub fn open(config: &Config) -> Result<(Self, Vec<Record>)> {
+        let mut directory = Self::load(config).map_err(failure(&config.dir))?;
+        let mut records = Vec::new();
+        let acknowledged = directory.recover(&mut records)?;
+        if acknowledged == Acknowledged::Incomplete {
+            records.clear();
+        }
+        // The clock keeps incarnations apart if the directory is new, as when a member takes the place of another.
+        let now = UNIX_EPOCH.elapsed().map_or(0, |time| time.as_secs() as u32);
+        directory.state.incarnation = now.max(directory.state.incarnation.saturating_add(1));
+        let name = format!("transport-{:016x}", RandomState::new().hash_one(now));
+        let pinned_log = (config.durability == Durability::Process).then(|| config.pin_dir.join(name));
+        let previous = std::mem::replace(&mut directory.state.pinned_log, pinned_log);
+        directory.store(acknowledged)?;
+        // It only takes memory now, and this process may lack access to it.
+        let _ = previous.as_deref().map(kept::remove);
+        Ok((directory, records))
+    }
+
+    fn load(config: &Config) -> io::Result<Self> {
+        fs::create_dir_all(&config.dir)?;
+        let path = config.dir.canonicalize()?;
+        let handle = File::open(&path)?;
+        // SAFETY: the descriptor is open.
+        if unsafe { libc::flock(handle.as_raw_fd(), libc::LOCK_EX | libc::LOCK_NB) } != 0 {
+            let error = io::Error::last_os_error();
+            let is_locked = error.kind() == ErrorKind::WouldBlock;
+            return Err(if is_locked { io::Error::other("another member is using it") } else { error });
+        }
+        let state: State = match fs::read(path.join(STATE_FILE)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                File::open(path.parent().unwrap_or(&path))?.sync_all()?;
+                let is_lost = config.has_log && config.durability == Durability::Process;
+                let acknowledged = if is_lost { Acknowledged::Incomplete } else { Acknowledged::Persisted };
+                State { schema: SCHEMA, incarnation: 0, pinned_log: None, acknowledged }
+            }
+            bytes => toml::from_slice(&bytes?)
+                .map_err(|error| io::Error::other(format!("{STATE_FILE} is damaged: {}", error.message())))?,
+        };
+        if state.schema != SCHEMA {
+            return Err(io::Error::other(format!("{STATE_FILE} has the unknown schema {}", state.schema)));
+        }
+        Ok(Self { journal: Journal::open(&path)?, path, handle, state })
+    }
+
+    /// Moves the pinned log into the journal and syncs that.
+    fn recover(&mut self, records: &mut Vec<Record>) -> Result<Acknowledged> {
+        let (journal, failed) = (&mut self.journal, failure(&self.path));
+        let (is_pinned, op_min) = match &self.state.acknowledged {
+            Acknowledged::Persisted => return Ok(Acknowledged::Persisted),
+            Acknowledged::Journaled { op } => (false, *op),
+            Acknowledged::Volatile { boot_id: then, is_pinned } if *then == boot_id()? => (*is_pinned, 0),
+            _ => return Ok(Acknowledged::Incomplete),
+        };
+        let mut assembler = Assembler::default();
+        let mut visit = |view: View, payload: &[u8]| records.extend(assembler.push(view, payload));
+        let Some((view, mut op)) = journal.read(&mut visit).map_err(&failed)?.filter(|(_, op)| *op >= op_min)
+        else {
+            return Ok(Acknowledged::Incomplete);
+        };
+        if let Some(log) = self.state.pinned_log.as_ref().filter(|_| is_pinned) {
+            journal.start_segment(view, op).map_err(&failed)?;
+            let is_complete = kept::take(log, OpNumber(op), view, &mut |event| {
+                if let Event::Logged { last, payload, .. } = event {
+                    op = last.0;
+                    journal.buffer(view, op, payload);
+                    visit(view, payload);
+                }
+            })?;
+            if !is_complete {
+                return Ok(Acknowledged::Incomplete);
+            }
+        }
+        journal.sync().map_err(failed)?;
+        Ok(Acknowledged::Journaled { op })
+    }
+
+    fn store(&mut self, acknowledged: Acknowledged) -> Result<()> {
+        self.state.acknowledged = acknowledged;
+        self.write_state().map_err(failure(&self.path))
+    }
+
+    fn write_state(&mut self) -> io::Result<()> {
+        let temporary = self.path.join(STATE_FILE).with_extension("tmp");
+        let mut file = File::create(&temporary)?;
+        file.write_all(toml::to_string(&self.state).map_err(io::Error::other)?.as_bytes())?;
+        file.sync_all()?;
+        fs::rename(temporary, self.path.join(STATE_FILE))?;
+        self.handle.sync_all()?;
+        if self.needs_journal() { Ok(()) } else { self.journal.clear() }
+    }
+
+    fn needs_journal(&self) -> bool {
+        matches!(self.state.acknowledged, Acknowledged::Journaled { .. } | Acknowledged::Volatile { .. })
+    }
+
+    pub fn incarnation(&self) -> u32 {
+        self.state.incarnation
+    }
+
+    pub fn pinned_log(&self) -> Option<&Path> {
+        self.state.pinned_log.as_deref()
+    }
+
+    pub fn is_incomplete(&self) -> bool {
+        self.state.acknowledged == Acknowledged::Incomplete
+    }
+
+    pub fn end_recovery(&mut self) -> Result<()> {
+        if self.is_incomplete() { self.store(Acknowledged::Persisted) } else { Ok(()) }
+    }
+
+    /// Call before the gate opens at `op`, with all earlier records persisted.
+    pub fn begin(&mut self, view: View, op: u64, is_pinned: bool) -> Result<()> {
+        self.release_all()?;
+        if self.state.pinned_log.is_none() {
+            return self.end_recovery();
+        }
+        self.journal.start_segment(view, op).map_err(failure(&self.path))?;
+        self.store(Acknowledged::Volatile { boot_id: boot_id()?, is_pinned })
+    }
+
+    /// `index` is that of the record that this Prepare completes.
+    pub fn append(&mut self, view: View, op: u64, payload: &[u8], index: Option<u64>) -> Result<()> {
+        if !self.needs_journal() {
+            return Ok(());
+        }
+        self.journal.buffer(view, op, payload);
+        index.map_or(Ok(()), |index| self.journal.end_record(view, op, index)).map_err(failure(&self.path))
+    }
+
+    pub fn flush(&mut self) -> Result<()> {
+        self.journal.flush().map_err(failure(&self.path))
+    }
+
+    pub fn release(&mut self, upto: (View, u64)) -> Result<()> {
+        self.journal.release(upto).map_err(failure(&self.path))
+    }
+
+    /// Call when the member has left the broadcasts and all records are persisted.
+    pub fn release_all(&mut self) -> Result<()> {
+        if self.needs_journal() { self.store(Acknowledged::Persisted) } else { Ok(()) }
+    }
+
+    /// Makes the journal survive a reboot. The gate is frozen and drained.
+    pub fn close(&mut self) -> Result<()> {
+        if let Acknowledged::Volatile { is_pinned, .. } = &mut self.state.acknowledged {
+            *is_pinned = false;
+            let acknowledged = self.recover(&mut Vec::new())?;
+            self.store(acknowledged)?;
+        }
+        self.pinned_log().map_or(Ok(()), kept::remove)
+    }
+}
+
+fn boot_id() -> Result<String> {
+    fs::read_to_string(BOOT_ID).map(|id| id.trim().into()).map_err(Error::io(BOOT_ID))
+}

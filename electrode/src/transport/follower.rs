@@ -1,0 +1,112 @@
+//! The follower's half: reassembles the broadcast records, and tracks which of them the caller has persisted.
+
+use std::collections::VecDeque;
+use std::ops::RangeInclusive;
+
+use super::directory::Directory;
+use super::wire::Assembler;
+use super::{Invitation, Record};
+use crate::types::{OpNumber, View};
+use crate::{Event, Result};
+
+/// A gap is reported again at this interval, because the report or the retransmission can be lost.
+const GAP_REPORT_NS: u64 = 2_000_000;
+
+#[derive(Default)]
+pub(super) struct Follower {
+    /// The invitation that the gate was last opened for, until the follower leaves.
+    joined: Option<Invitation>,
+    assembler: Assembler,
+    records: VecDeque<Record>,
+    /// The view and index of each record that the caller has not persisted, and its last op.
+    unpersisted: VecDeque<((View, u64), u64)>,
+    acknowledged: u64,
+    commit: u64,
+    /// The last op of the first gap, and when to report it.
+    gap: Option<(u64, u64)>,
+}
+
+impl Follower {
+    pub fn new(recovered: Vec<Record>) -> Self {
+        let unpersisted = recovered.iter().map(|record| ((record.view, record.index), 0)).collect();
+        Self { records: recovered.into(), unpersisted, ..Self::default() }
+    }
+
+    pub fn joined(&self) -> Option<Invitation> {
+        self.joined
+    }
+
+    pub fn join(&mut self, invitation: Invitation) {
+        assert!(
+            self.is_persisted(),
+            "X4: joining would discard the journal of records that are not persisted"
+        );
+        *self = Self { joined: Some(invitation), ..Self::default() };
+    }
+
+    pub fn leave(&mut self) -> Option<Invitation> {
+        (self.assembler, self.commit) = Default::default();
+        self.joined.take()
+    }
+
+    /// The next opening of the gate forgets the durable op and the Prepares behind a gap.
+    pub fn on_frozen(&mut self) {
+        (self.acknowledged, self.gap) = (0, None);
+    }
+
+    pub fn on_event(&mut self, event: Event<'_>, directory: &mut Directory) -> Result<()> {
+        match event {
+            Event::Logged { view, last, payload, .. } => {
+                let record = self.assembler.push(view, payload);
+                directory.append(view, last.0, payload, record.as_ref().map(|record| record.index))?;
+                self.unpersisted.extend(record.as_ref().map(|record| ((view, record.index), last.0)));
+                self.records.extend(record);
+            }
+            Event::Keep(request) => directory.flush().map(|()| request.done())?,
+            Event::Commit { commit, .. } => self.commit = self.commit.max(commit.0),
+            Event::Gap { missing, .. } => self.gap = Some((missing.0, 0)),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    pub fn commit(&self) -> u64 {
+        self.commit
+    }
+
+    pub fn has_record(&self) -> bool {
+        !self.records.is_empty()
+    }
+
+    pub fn next_record(&mut self) -> Option<Record> {
+        self.records.pop_front()
+    }
+
+    pub fn is_persisted(&self) -> bool {
+        self.unpersisted.is_empty()
+    }
+
+    /// Returns the last record that this covers anew. Records that the caller has not taken are never covered.
+    pub fn set_persisted(&mut self, upto: (View, u64)) -> Option<(View, u64)> {
+        let taken = self.unpersisted.len() - self.records.len();
+        let covered = self.unpersisted.partition_point(|(record, _)| *record <= upto).min(taken);
+        self.unpersisted.drain(..covered).next_back().map(|(record, _)| record)
+    }
+
+    /// The op to acknowledge, if it has grown. Only a record's last fragment waits for the sync, so a record may exceed the window.
+    pub fn take_ack(&mut self, held: OpNumber) -> Option<OpNumber> {
+        let op = self.unpersisted.front().map_or(held.0, |(_, last)| last - 1);
+        (op > std::mem::replace(&mut self.acknowledged, op)).then_some(OpNumber(op))
+    }
+
+    pub fn take_gap(&mut self, now: u64, held: OpNumber) -> Option<RangeInclusive<u64>> {
+        self.gap.take_if(|(last, _)| *last <= held.0);
+        let (last, report_at) = self.gap.as_mut().filter(|(_, at)| *at <= now)?;
+        *report_at = now + GAP_REPORT_NS;
+        Some(held.0 + 1..=*last)
+    }
+
+    pub fn deadline(&self) -> Option<u64> {
+        self.gap.map(|(_, at)| at)
+    }
+}

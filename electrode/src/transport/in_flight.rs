@@ -1,0 +1,84 @@
+//! The congestion window and retransmission timer for consecutively numbered packets to one peer.
+
+use std::ops::RangeInclusive;
+
+use crate::abi::HEADER_BYTES;
+use crate::flow::{Limits, Sender};
+
+const DATAGRAM_BYTES: u64 = 1500;
+const WINDOW_BYTES: RangeInclusive<u64> = 32 << 10..=4 << 20;
+const TIMEOUT_NS: RangeInclusive<u64> = 10_000_000..=500_000_000;
+/// A receiver buffers this many packets behind a gap.
+pub(super) const PACKETS_MAX: u64 = 4096;
+/// A peer counts as unreachable after this many timeouts in a row.
+const UNREACHABLE_TIMEOUTS: u32 = 3;
+
+pub(super) struct InFlight {
+    sender: Sender,
+    acked: u64,
+    sent: u64,
+    timer_started: u64,
+}
+
+impl InFlight {
+    /// The peer has the packets up to `acked`.
+    pub fn new(acked: u64) -> Self {
+        let sender = Sender::new(Limits::new(DATAGRAM_BYTES, WINDOW_BYTES, TIMEOUT_NS));
+        Self { sender, acked, sent: acked, timer_started: 0 }
+    }
+
+    pub fn acked(&self) -> u64 {
+        self.acked
+    }
+
+    pub fn sent(&self) -> u64 {
+        self.sent
+    }
+
+    pub fn has_room(&self) -> bool {
+        self.sender.has_room() && self.sent - self.acked < PACKETS_MAX
+    }
+
+    pub fn is_reachable(&self) -> bool {
+        self.sender.timeouts() < UNREACHABLE_TIMEOUTS
+    }
+
+    /// Records the first transmission of the next packet.
+    pub fn on_sent(&mut self, now: u64, payload_bytes: usize) {
+        if self.sent == self.acked {
+            self.timer_started = now;
+        }
+        self.sent += 1;
+        self.sender.on_sent(now, self.sent, (HEADER_BYTES + payload_bytes) as u32);
+    }
+
+    /// Returns the number of newly acknowledged packets.
+    pub fn on_ack(&mut self, now: u64, number: u64) -> usize {
+        if number <= self.acked || number > self.sent {
+            return 0;
+        }
+        self.sender.on_ack(now, number);
+        self.timer_started = now;
+        (number - std::mem::replace(&mut self.acked, number)) as usize
+    }
+
+    pub fn on_gap(&mut self, now: u64, numbers: RangeInclusive<u64>) {
+        self.sender.on_gap(now, numbers);
+    }
+
+    pub fn deadline(&self) -> Option<u64> {
+        (self.acked < self.sent).then(|| self.timer_started + self.sender.timeout_ns())
+    }
+
+    /// The packets to send again: lost ones, and probes if the timer has expired.
+    pub fn take_retransmissions(&mut self, now: u64) -> Vec<u64> {
+        let mut numbers: Vec<u64> = std::iter::from_fn(|| self.sender.next_retransmission(now)).collect();
+        if self.deadline().is_some_and(|at| at <= now) {
+            self.sender.on_timeout(now);
+            self.timer_started = now;
+            numbers.extend([self.acked + 1, self.sent]);
+            numbers.dedup();
+        }
+        numbers
+    }
+}

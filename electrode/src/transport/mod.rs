@@ -1,0 +1,253 @@
+//! Reliable messages and reliable broadcast over an [`Endpoint`], for adapting a consensus library.
+//!
+//! A [`Transport`] handles retransmission, congestion control, fragmentation, incarnations and the pinned log. The library keeps its
+//! elections, catch-up and storage, and [sends](Transport::send) its own messages for them.
+//!
+//! In the steady state, the leader [broadcasts](Transport::broadcast) *records*. A record holds consecutive log entries in any encoding,
+//! and is identified by the index of the last one. The leader [invites](Transport::invite) each follower at the current index.
+//! The follower [joins](Transport::join) once its log matches the leader's up to there, and then receives every later record in order.
+//!
+//! The crate `electrode-raft` is built on this module. In the repository, `docs/protocol.md` lists an adapter's duties.
+//!
+//! # Examples
+//!
+//! ```no_run
+//! use electrode::transport::{Config, PeerState, Transport};
+//! use electrode::types::{ReplicaId, View};
+//! use electrode::{Patience, config::EndpointConfig};
+//!
+//! let members = (1..=2).map(|host| ([10, 0, 0, host], 7000).into()).collect();
+//! let mut leader = Transport::open(Config::new(EndpointConfig::new(members, ReplicaId(0)), "member-0"))?;
+//! leader.lead(View(1), 0)?;
+//! leader.invite(ReplicaId(1)); // the follower calls `join`, `next_record` and `set_persisted`
+//! leader.broadcast(1, vec![7; 1 << 20]);
+//! while leader.peer_state(ReplicaId(1)) != (PeerState::Joined { matched: 1 }) {
+//!     leader.wait(std::time::Duration::from_millis(100), Patience::Eager)?;
+//!     leader.poll(&mut |_, _| {})?;
+//! }
+//! # Ok::<(), electrode::Error>(())
+//! ```
+
+mod config;
+mod connection;
+mod directory;
+mod follower;
+mod in_flight;
+mod journal;
+mod leader;
+mod peers;
+mod replication;
+#[cfg(test)]
+mod tests;
+mod wire;
+
+use std::net::SocketAddr;
+use std::os::fd::BorrowedFd;
+use std::time::Duration;
+
+pub use self::config::{Config, Durability};
+pub use self::peers::Incoming;
+pub use self::replication::{Invitation, PeerState, Record};
+
+use self::directory::Directory;
+use self::follower::Follower;
+use self::leader::Leader;
+use self::peers::Peers;
+use crate::auth::Keys;
+use crate::config::{Acks, EndpointConfig};
+use crate::types::ReplicaId;
+use crate::{Endpoint, Error, Event, Patience, Result};
+
+/// The largest message.
+pub const MESSAGE_BYTES_MAX: usize = 1 << 30;
+/// The limit on the messages that are queued for one peer, and on the records that a leader retains.
+pub const BACKLOG_BYTES_MAX: usize = 64 << 20;
+/// The headers and a gap report need this much.
+const PAYLOAD_BYTES_MIN: usize = 64;
+/// Datagrams per poll.
+const POLL_BUDGET: usize = 256;
+
+/// One member's connection to its group. See the [module documentation](self).
+///
+/// Stop the member after an error of [`poll`](Self::poll), or of a method that changes its role or writes to its directory.
+/// Dropping the transport makes the acknowledged records survive a reboot, unless the thread is panicking.
+#[non_exhaustive]
+pub struct Transport {
+    endpoint: Endpoint,
+    me: ReplicaId,
+    durability: Durability,
+    directory: Directory,
+    peers: Peers,
+    leader: Option<Leader>,
+    invitations_sent: u64,
+    follower: Follower,
+    invitation: Option<Invitation>,
+    /// A write to the journal has failed, so the pinned log holds the only copy of some records.
+    has_failed: bool,
+}
+
+impl Transport {
+    /// Opens the directory and the endpoint. [`Self::next_record`] then returns the records that the previous process acknowledged
+    /// and may not have persisted. Append them before you vote.
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Directory`] if the directory is in use, damaged or not writable, and the errors of [`Endpoint::open_with_pinned_log`].
+    pub fn open(config: Config) -> Result<Self> {
+        config.endpoint.validate()?;
+        if config.endpoint.payload_bytes_max.is_some_and(|bytes| bytes < PAYLOAD_BYTES_MIN) {
+            return Err(Error::Config(format!("payload_bytes_max must be at least {PAYLOAD_BYTES_MIN}")));
+        }
+        let (directory, recovered) = Directory::open(&config)?;
+        let (me, durability, incarnation) = (config.endpoint.me, config.durability, directory.incarnation());
+        let acks = if durability == Durability::Synced { Acks::ByCaller } else { Acks::OnReceipt };
+        let config = EndpointConfig { acks, incarnation, peer_incarnation: 0, ..config.endpoint };
+        let endpoint = match directory.pinned_log() {
+            Some(log) => Endpoint::open_with_pinned_log(config, log)?,
+            None => Endpoint::open(config)?,
+        };
+        Ok(Self {
+            peers: Peers::new(&endpoint, me, incarnation),
+            endpoint,
+            me,
+            durability,
+            directory,
+            leader: None,
+            invitations_sent: 0,
+            follower: Follower::new(recovered),
+            invitation: None,
+            has_failed: false,
+        })
+    }
+
+    /// The endpoint, for its backend and counters.
+    pub fn endpoint(&self) -> &Endpoint {
+        &self.endpoint
+    }
+
+    /// Queues a message. Messages arrive once and in order, unless either member restarts.
+    ///
+    /// Returns `false` and drops the message if `to` is not a peer, [`BACKLOG_BYTES_MAX`] are queued for it, or the message exceeds
+    /// [`MESSAGE_BYTES_MAX`].
+    pub fn send(&mut self, to: ReplicaId, message: &[u8]) -> bool {
+        let has_room = self.queued_bytes(to) < BACKLOG_BYTES_MAX && message.len() <= MESSAGE_BYTES_MAX;
+        self.peers.get_mut(to).filter(|_| has_room).map(|peer| peer.send(wire::MESSAGE, message)).is_some()
+    }
+
+    /// Queues a message that may be lost, duplicated or reordered, such as a heartbeat. It does not wait behind a large transfer.
+    /// A message that does not fit in a datagram goes to [`Self::send`].
+    pub fn send_unreliable(&mut self, to: ReplicaId, message: &[u8]) -> bool {
+        self.peers.get_mut(to).is_some_and(|peer| peer.send_unreliable(wire::MESSAGE, message))
+            || self.send(to, message)
+    }
+
+    /// The bytes of reliable messages that `peer` has not acknowledged.
+    pub fn queued_bytes(&self, peer: ReplicaId) -> usize {
+        self.peers.queued_bytes(peer)
+    }
+
+    /// Queues a datagram for a non-member, as [`Endpoint::send_message`] does.
+    pub fn send_to_client(&mut self, to: SocketAddr, payload: &[u8]) -> Result<()> {
+        self.endpoint.send_message(to, payload)
+    }
+
+    /// Takes the next message or notification that [`Self::poll`] has received.
+    pub fn next_incoming(&mut self) -> Option<Incoming> {
+        self.peers.next_incoming()
+    }
+
+    /// Receives without blocking, and runs the retransmission timers. Datagrams of non-members go to `on_client`.
+    /// Returns the number of the endpoint's events.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the socket or the directory fails, or with [`Error::Superseded`].
+    pub fn poll(&mut self, on_client: &mut dyn FnMut(SocketAddr, &[u8])) -> Result<usize> {
+        let events =
+            self.receive(on_client, |endpoint, sink| endpoint.elec_poll_message(POLL_BUDGET, sink))?;
+        let now = self.endpoint.now_ns();
+        for peer in self.peers.take_restarted(&mut self.endpoint)?.iter() {
+            self.forget(peer)?;
+        }
+        self.peers.retransmit(now);
+        self.poll_replication(now)?;
+        Ok(events)
+    }
+
+    /// Dispatches the events of one call of the endpoint.
+    fn receive<T>(
+        &mut self,
+        on_client: &mut dyn FnMut(SocketAddr, &[u8]),
+        call: impl FnOnce(&mut Endpoint, &mut dyn FnMut(Event<'_>)) -> Result<T>,
+    ) -> Result<T> {
+        if self.has_failed {
+            return Err(Error::NotKept);
+        }
+        let (now, mut stored) = (self.endpoint.now_ns(), Ok(()));
+        let result = call(&mut self.endpoint, &mut |event| match event {
+            Event::Message { sender: Some(sender), incarnation, payload, .. } => {
+                self.peers.receive(now, sender, incarnation, payload);
+            }
+            Event::Message { from, payload, .. } if !self.peers.is_member(from) => on_client(from, payload),
+            Event::Message { from, .. } | Event::Misconfigured { from, .. } => self.peers.reject(from),
+            event if stored.is_ok() => stored = self.follower.on_event(event, &mut self.directory),
+            _ => {}
+        });
+        self.has_failed = stored.is_err();
+        stored.and(result)
+    }
+
+    /// Sends what is queued, as far as the congestion windows allow.
+    pub fn flush(&mut self) -> Result<()> {
+        let now = self.endpoint.now_ns();
+        self.flush_replication(now)?;
+        self.peers.send(&mut self.endpoint, now)?;
+        self.endpoint.flush()
+    }
+
+    /// Flushes, and blocks until there is something to poll, a timer is due or `timeout` elapses.
+    /// [`Patience::Batch`] counts datagrams.
+    pub fn wait(&mut self, timeout: Duration, patience: Patience) -> Result<()> {
+        self.flush()?;
+        let now = self.endpoint.now_ns();
+        let leader = self.leader.as_ref().and_then(|leader| leader.deadline(now));
+        let deadline = [leader, self.follower.deadline(), self.peers.deadline()].into_iter().flatten().min();
+        let timeout = timeout.min(Duration::from_nanos(deadline.unwrap_or(u64::MAX).saturating_sub(now)));
+        if timeout.is_zero() || self.follower.has_record() {
+            return Ok(());
+        }
+        self.endpoint.wait(timeout, patience)
+    }
+
+    /// See [`Endpoint::wake_on`].
+    pub fn wake_on(&mut self, fd: BorrowedFd<'_>) -> Result<()> {
+        self.endpoint.wake_on(fd)
+    }
+
+    /// See [`Endpoint::set_keys`].
+    pub fn set_keys(&mut self, keys: &Keys) -> Result<()> {
+        self.endpoint.set_keys(keys)
+    }
+
+    /// Changes addresses and appends members, as [`Endpoint::move_members`] does.
+    pub fn set_members(&mut self, members: &[SocketAddr]) -> Result<()> {
+        self.endpoint.move_members(members)?;
+        self.peers.resize(&self.endpoint);
+        Ok(())
+    }
+
+    /// Discards the connection to `peer`, because a new member takes its position.
+    pub fn replace_member(&mut self, peer: ReplicaId) -> Result<()> {
+        self.peers.reset(&mut self.endpoint, peer);
+        self.forget(peer)
+    }
+}
+
+impl Drop for Transport {
+    fn drop(&mut self) {
+        if !std::thread::panicking() {
+            // After a failure, the next start treats this as a crash.
+            let _ = self.leave().and_then(|()| self.directory.close()).and_then(|()| self.flush());
+        }
+    }
+}

@@ -1,0 +1,270 @@
+//! The transport's roles. Every change of its gate is in this module.
+
+use super::leader::Leader;
+use super::wire::Control;
+use super::{Durability, Transport};
+use crate::quorum::majority;
+use crate::types::{OpNumber, ReplicaId, ReplicaSet, View};
+use crate::{GateState, Result};
+
+/// Consecutive log entries that a leader has broadcast.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Record {
+    /// The leader's view.
+    pub view: View,
+    /// The index of the last entry.
+    pub index: u64,
+    /// The entries, as the leader encoded them.
+    pub bytes: Vec<u8>,
+}
+
+/// A leader's offer to send all of its records after `index`.
+#[derive(Copy, Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Invitation {
+    /// The leader's view.
+    pub view: View,
+    /// The leader.
+    pub leader: ReplicaId,
+    /// The follower must get the entries up to this index from its own protocol.
+    pub index: u64,
+    op: u64,
+    serial: u64,
+}
+
+/// Whether a peer takes part in a leader's broadcasts.
+#[derive(Copy, Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum PeerState {
+    /// It was not invited, has left or restarted, or has fallen [`BACKLOG_BYTES_MAX`](super::BACKLOG_BYTES_MAX) behind.
+    Excluded,
+    /// The leader retains the records for it.
+    Invited,
+    /// It receives the records.
+    Joined {
+        /// It has acknowledged the entries up to this index.
+        matched: u64,
+    },
+}
+
+/// Leading. Except for [`Self::lead`], these methods have no effect in another role.
+impl Transport {
+    /// Starts to lead `view` with a log that ends at `index`. Every peer is excluded at first.
+    ///
+    /// A view must be led only once, by one process (L11).
+    ///
+    /// # Errors
+    ///
+    /// [`Error::Role`](crate::Error::Role) if the member has not left its previous role.
+    pub fn lead(&mut self, view: View, index: u64) -> Result<()> {
+        self.endpoint.gate().lead(view, OpNumber(0))?;
+        self.follower.leave();
+        self.leader = Some(Leader::new(view, index, self.endpoint.members().len(), self.me));
+        Ok(())
+    }
+
+    /// The view that this member leads, and the last index that it has broadcast.
+    pub fn leading(&self) -> Option<(View, u64)> {
+        self.leader.as_ref().map(|leader| (leader.view(), leader.index()))
+    }
+
+    /// Sets the members whose majority wakes the leader and paces its broadcasts; by default, all. The caller decides what is committed.
+    pub fn set_voters(&mut self, voters: ReplicaSet) {
+        if let Some(leader) = &mut self.leader {
+            let threshold = majority(voters.len()) as u32 - u32::from(voters.contains(self.me));
+            leader.set_quorum(voters.without(self.me), threshold);
+        }
+    }
+
+    /// Invites `peer` at the last index that was broadcast. This replaces an earlier invitation.
+    pub fn invite(&mut self, peer: ReplicaId) {
+        if let Some(leader) = self.leader.as_mut().filter(|_| self.peers.get_mut(peer).is_some()) {
+            self.invitations_sent += 1;
+            self.peers.send_control(peer, &leader.invite(peer, self.invitations_sent));
+        }
+    }
+
+    /// Stops sending and retaining records for `peer`.
+    pub fn exclude(&mut self, peer: ReplicaId) {
+        self.leader.iter_mut().for_each(|leader| leader.exclude(peer));
+    }
+
+    /// Queues a record with the entries after the previous record's, up to `index`.
+    pub fn broadcast(&mut self, index: u64, record: Vec<u8>) {
+        if let Some(leader) = &mut self.leader {
+            leader.append(index, record, self.endpoint.payload_bytes_max());
+        }
+    }
+
+    /// The state of `peer` at the last [`Self::poll`] or [`Self::count_acks`].
+    pub fn peer_state(&self, peer: ReplicaId) -> PeerState {
+        self.leader.as_ref().map_or(PeerState::Excluded, |leader| leader.state(peer))
+    }
+
+    /// Updates [`Self::peer_state`] with the acks that the kernel has counted. It makes no system call.
+    pub fn count_acks(&mut self) {
+        if let Some(leader) = &mut self.leader {
+            let now = self.endpoint.now_ns();
+            leader.count_acks(&mut self.endpoint, now);
+        }
+    }
+
+    /// Sets the commit index that the next broadcasts carry. It must be below 2^48.
+    pub fn set_commit(&mut self, index: u64) {
+        self.leader.iter_mut().for_each(|leader| leader.set_commit(index));
+    }
+
+    /// Whether a broadcast has carried the commit index.
+    pub fn is_commit_announced(&self) -> bool {
+        self.leader.as_ref().is_none_or(Leader::is_commit_announced)
+    }
+
+    /// Queues a broadcast of the commit index alone. It is not retransmitted.
+    pub fn announce_commit(&mut self) -> Result<()> {
+        self.leader.as_mut().map_or(Ok(()), |leader| leader.announce_commit(&mut self.endpoint))
+    }
+}
+
+/// Following.
+impl Transport {
+    /// The latest invitation that this member has not accepted.
+    pub fn invitation(&self) -> Option<Invitation> {
+        self.invitation
+    }
+
+    /// Accepts the [invitation](Self::invitation). Returns `false` if there is none, or if earlier records must be persisted first.
+    ///
+    /// **The caller's log must be a prefix of that leader's, and persisted up to the invitation's index** (X1). Joining acknowledges that index.
+    pub fn join(&mut self) -> Result<bool> {
+        let Some(invitation @ Invitation { view, leader, op, serial, .. }) = self.invitation else {
+            return Ok(false);
+        };
+        self.leave()?;
+        if !self.follower.is_persisted() {
+            return Ok(false);
+        }
+        self.directory.begin(view, op, self.endpoint.logs_in_kernel())?;
+        self.endpoint.gate().follow(view, leader, OpNumber(op))?;
+        self.follower.join(invitation);
+        self.invitation = None;
+        self.peers.send_control(leader, &Control::Joined { serial, takes_gso: self.endpoint.takes_trains() });
+        Ok(true)
+    }
+
+    /// The invitation that this member has accepted, until it leaves.
+    pub fn following(&self) -> Option<Invitation> {
+        self.follower.joined()
+    }
+
+    /// Takes the next record. Append its entries, except for those that your own protocol has already delivered.
+    pub fn next_record(&mut self) -> Option<Record> {
+        self.follower.next_record()
+    }
+
+    /// The commit index of the leader that this member follows, or 0. It can be beyond the records that have arrived.
+    pub fn commit(&self) -> u64 {
+        self.follower.commit()
+    }
+
+    /// Reports that the records taken so far are persisted or replaced, up to `index` of `view`. This includes all earlier views.
+    pub fn set_persisted(&mut self, view: View, index: u64) -> Result<()> {
+        if let Some(record) = self.follower.set_persisted((view, index)) {
+            self.directory.release(record)?;
+        }
+        let is_idle = self.follower.is_persisted() && self.following().is_none() && !self.has_failed;
+        if is_idle { self.directory.release_all() } else { Ok(()) }
+    }
+
+    /// Makes the records that the kernel has acknowledged so far available to [`Self::next_record`].
+    pub fn drain(&mut self) -> Result<()> {
+        self.receive(&mut |_, _| {}, |endpoint, sink| endpoint.elec_poll_message(0, sink).map(drop))
+    }
+
+    /// Stops a follower's acknowledgements and drains. **Call this and append the records before you vote, campaign or
+    /// truncate the log** (X2). Then [`resume`](Self::resume) or [`leave`](Self::leave).
+    pub fn freeze(&mut self) -> Result<()> {
+        if self.leader.is_none() {
+            self.receive(&mut |_, _| {}, |endpoint, sink| endpoint.gate().freeze(sink))?;
+            self.follower.on_frozen();
+        }
+        Ok(())
+    }
+
+    /// Continues after [`Self::freeze`]. The caller must still follow the same leader, with all of its entries.
+    pub fn resume(&mut self) -> Result<()> {
+        let held = self.endpoint.held();
+        if let Some(Invitation { view, leader, .. }) = self.following().filter(|_| !self.has_failed)
+            && self.endpoint.gate().state() == GateState::Frozen
+        {
+            self.endpoint.gate().follow(view, leader, held)?;
+        }
+        Ok(())
+    }
+
+    /// Ends the current role. A follower [freezes](Self::freeze) and tells its leader.
+    pub fn leave(&mut self) -> Result<()> {
+        self.leader = None;
+        self.freeze()?;
+        if let Some(Invitation { leader, serial, .. }) = self.follower.leave() {
+            self.peers.send_control(leader, &Control::Left { serial });
+        }
+        Ok(())
+    }
+
+    /// Whether this member may have lost records that it acknowledged. **It must not vote or campaign** (X5). Joining a leader ends this.
+    pub fn is_recovering(&self) -> bool {
+        self.directory.is_incomplete()
+    }
+
+    /// Ends the recovery without a leader. Committed entries may be lost.
+    pub fn accept_data_loss(&mut self) -> Result<()> {
+        self.directory.end_recovery()
+    }
+}
+
+impl Transport {
+    /// Ends what depended on the previous process of `peer`.
+    pub(super) fn forget(&mut self, peer: ReplicaId) -> Result<()> {
+        self.exclude(peer);
+        self.invitation.take_if(|invitation| invitation.leader == peer);
+        if self.following().is_some_and(|joined| joined.leader == peer) {
+            self.freeze()?;
+            self.follower.leave();
+        }
+        Ok(())
+    }
+
+    pub(super) fn poll_replication(&mut self, now: u64) -> Result<()> {
+        self.count_acks();
+        while let Some((from, control)) = self.peers.next_control() {
+            match (control, &mut self.leader) {
+                (Control::Invite { serial, view, op, index }, _) => {
+                    self.invitation.take_if(|earlier| earlier.view <= view);
+                    self.invitation.get_or_insert(Invitation { view, leader: from, index, op, serial });
+                }
+                (control, Some(leader)) => leader.on_control(now, from, control),
+                (_, None) => {}
+            }
+        }
+        if let Some(Invitation { leader, serial, .. }) = self.following() {
+            let first = self.follower.take_gap(now, self.endpoint.held());
+            let later =
+                std::iter::from_fn(|| self.endpoint.take_later_gap()).map(|gap| gap.start().0..=gap.end().0);
+            for ops in first.into_iter().chain(later) {
+                self.peers.send_control(leader, &Control::Gap { serial, ops });
+            }
+        }
+        self.leader.as_mut().map_or(Ok(()), |leader| leader.retransmit(&mut self.endpoint, now))
+    }
+
+    pub(super) fn flush_replication(&mut self, now: u64) -> Result<()> {
+        if self.durability == Durability::Synced
+            && self.endpoint.gate().state() == GateState::Follow
+            && let Some(op) = self.follower.take_ack(self.endpoint.held())
+        {
+            self.endpoint.acknowledge(op)?;
+        }
+        self.leader.as_mut().map_or(Ok(()), |leader| leader.send(&mut self.endpoint, now))
+    }
+}

@@ -1,0 +1,115 @@
+//! The parts of the transport that need no kernel. The tests of `electrode-raft` cover the whole, with eBPF and faults.
+
+use std::net::UdpSocket;
+use std::time::Instant;
+
+use super::connection::Connection;
+use super::journal::Journal;
+use super::*;
+use crate::config::{Backend, UdpSend};
+use crate::types::View;
+
+#[test]
+fn messages_arrive_once_and_in_order_despite_loss_duplication_and_reordering() {
+    for seed in 0..20 {
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let sizes = [0, 1, 182, 183, 100_000, 3, 0, 5000];
+        let messages =
+            sizes.map(|size| std::iter::repeat_with(|| rng.u8(..)).take(size).collect::<Vec<u8>>());
+        let (mut ends, mut received) = ([Connection::new(200), Connection::new(200)], Vec::new());
+        for step in 0..10_000 {
+            let (now, from) = (step as u64 * 1_000_000, step % 2);
+            messages.get(step).into_iter().for_each(|message| ends[0].send(wire::MESSAGE, message));
+            ends[from].retransmit(now);
+            let mut datagrams: Vec<_> =
+                ends[from].take_datagrams(now).flat_map(|one| vec![one; rng.usize(0..3)]).collect();
+            rng.shuffle(&mut datagrams);
+            for datagram in datagrams {
+                assert!(datagram.len() <= 200);
+                let deliver = &mut |_, body: &[u8]| received.push(body.to_vec());
+                ends[1 - from].receive(now, datagram[0], &datagram[wire::PREFIX_BYTES..], deliver).unwrap();
+            }
+        }
+        assert!(received == messages, "seed {seed}");
+        assert_eq!((ends[0].queued_bytes(), ends[0].deadline()), (0, None), "seed {seed}");
+    }
+}
+
+#[test]
+fn arbitrary_datagrams_are_handled_or_rejected() {
+    let (mut rng, mut connection, mut rejected) = (fastrand::Rng::with_seed(1), Connection::new(64), 0);
+    for now in 0..20_000 {
+        connection.send(wire::MESSAGE, b"keeps packets in flight");
+        let words = (0..rng.usize(0..5)).map(|_| rng.u64(..) >> rng.u32(0..64));
+        let bytes: Vec<u8> = words.flat_map(u64::to_le_bytes).collect();
+        let deliver = &mut |kind, body: &[u8]| _ = wire::Control::decode(kind, body);
+        rejected += u32::from(connection.receive(now, rng.u8(0..5), &bytes, deliver).is_none());
+        connection.retransmit(now);
+        assert!(connection.take_datagrams(now).all(|datagram| datagram.len() <= 64));
+    }
+    assert!(rejected > 8000);
+}
+
+#[test]
+fn the_journal_drops_persisted_segments_and_ignores_a_torn_write() {
+    let (dir, view) = (tempfile::tempdir().unwrap(), View(3));
+    let mut journal = Journal::open(dir.path()).unwrap();
+    journal.start_segment(view, 0).unwrap();
+    for op in 1..=300 {
+        journal.buffer(view, op, &[1; 8160]);
+        journal.end_record(view, op, 10 * op).unwrap();
+    }
+    journal.flush().unwrap();
+    journal.release((view, 2559)).unwrap();
+    let last = std::fs::File::options().write(true).open(dir.path().join("journal-2")).unwrap();
+    last.set_len(last.metadata().unwrap().len() - 1).unwrap();
+    let mut bytes = 0;
+    let end = Journal::open(dir.path()).unwrap().read(&mut |_, payload| bytes += payload.len()).unwrap();
+    assert_eq!((end, bytes / 8160), (Some((view, 299)), 299 - 128));
+}
+
+#[test]
+fn a_restart_discards_queued_messages_and_an_earlier_incarnation_is_stopped() {
+    let (dir, host) = (tempfile::tempdir().unwrap(), SocketAddr::from(([127, 49, fastrand::u8(..), 1], 0)));
+    let members = [(); 2].map(|()| UdpSocket::bind(host).unwrap()).map(|socket| socket.local_addr().unwrap());
+    let open = |id: u8, name: &str| {
+        let backend = Backend::Udp(UdpSend::Mmsg);
+        let endpoint = EndpointConfig { backend, ..EndpointConfig::new(members.into(), ReplicaId(id)) };
+        Transport::open(Config::new(endpoint, dir.path().join(name))).unwrap()
+    };
+    let receive = |receiver: &mut Transport, other: &mut Transport| -> Result<Incoming> {
+        let since = Instant::now();
+        while since.elapsed().as_secs() < 30 {
+            for end in [&mut *other, receiver] {
+                end.flush().and_then(|()| end.poll(&mut |_, _| {}))?;
+            }
+            if let Some(incoming) = receiver.next_incoming() {
+                return Ok(incoming);
+            }
+        }
+        panic!("nothing arrives");
+    };
+    let mut sender = open(0, "sender");
+    assert!(
+        sender.send(ReplicaId(1), b"first")
+            && !sender.send(ReplicaId(0), b"")
+            && !sender.send(ReplicaId(2), b"")
+    );
+    assert_eq!(
+        receive(&mut open(1, "peer"), &mut sender).unwrap(),
+        Incoming::Message(ReplicaId(0), b"first".into())
+    );
+    assert!(sender.send(ReplicaId(1), &vec![0; BACKLOG_BYTES_MAX]) && !sender.send(ReplicaId(1), b"refused"));
+
+    let state = "schema = 1\nincarnation = 4000000000\nacknowledged.state = 'persisted'";
+    std::fs::write(dir.path().join("peer/transport.toml"), state).unwrap();
+    let mut peer = open(1, "peer");
+    assert_eq!(receive(&mut sender, &mut peer).unwrap(), Incoming::Restarted(ReplicaId(1)));
+    assert!(sender.send(ReplicaId(1), b"second"));
+    assert_eq!(receive(&mut peer, &mut sender).unwrap(), Incoming::Message(ReplicaId(0), b"second".into()));
+    drop(peer);
+    assert!(matches!(
+        receive(&mut open(1, "lost"), &mut sender),
+        Err(Error::Superseded { known: 4_000_000_001, .. })
+    ));
+}

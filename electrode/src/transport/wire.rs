@@ -1,0 +1,144 @@
+//! The transport's formats (`paper-notes/wire-format.md`). Integers are little-endian.
+
+use std::ops::RangeInclusive;
+
+use super::Record;
+use crate::types::View;
+
+/// The kind of a datagram and the incarnation of its receiver.
+pub(super) const PREFIX_BYTES: usize = 5;
+/// The prefix and the number of a stream packet.
+pub(super) const DATA_HEADER_BYTES: usize = PREFIX_BYTES + 8;
+/// The length and the kind of a frame.
+pub(super) const FRAME_HEADER_BYTES: usize = 5;
+
+/// Frames that are not retransmitted.
+pub(super) const UNRELIABLE: u8 = 1;
+/// A numbered part of the stream of frames.
+pub(super) const DATA: u8 = 2;
+/// The last contiguous stream packet, followed by the missing ranges.
+pub(super) const ACK: u8 = 3;
+
+const FIRST_FRAGMENT: u8 = 1;
+const LAST_FRAGMENT: u8 = 2;
+
+pub(super) fn datagram(kind: u8, incarnation: u32, words: &[u64], rest: &[u8]) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(PREFIX_BYTES + 8 * words.len() + rest.len());
+    bytes.push(kind);
+    bytes.extend(incarnation.to_le_bytes());
+    bytes.extend(words.iter().flat_map(|word| word.to_le_bytes()));
+    bytes.extend_from_slice(rest);
+    bytes
+}
+
+pub(super) fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
+    bytes.split_off(..N)?.try_into().ok()
+}
+
+pub(super) fn take_word(bytes: &mut &[u8]) -> Option<u64> {
+    take(bytes).map(u64::from_le_bytes)
+}
+
+/// What leaders and followers tell each other about the broadcasts.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Control {
+    /// The broadcasts after `op` continue a log that ends at `index`.
+    Invite {
+        serial: u64,
+        view: View,
+        op: u64,
+        index: u64,
+    },
+    Joined {
+        serial: u64,
+        takes_gso: bool,
+    },
+    Left {
+        serial: u64,
+    },
+    Gap {
+        serial: u64,
+        ops: RangeInclusive<u64>,
+    },
+}
+
+/// The kind of a frame that holds a message of the caller. The others hold a [`Control`].
+pub(super) const MESSAGE: u8 = 0;
+
+impl Control {
+    /// Returns the frame's kind and body.
+    pub fn encode(&self) -> (u8, Vec<u8>) {
+        let (kind, words): (u8, &[u64]) = match *self {
+            Self::Invite { serial, view, op, index } => (1, &[serial, view.0, op, index]),
+            Self::Joined { serial, takes_gso } => (2, &[serial, takes_gso.into()]),
+            Self::Left { serial } => (3, &[serial]),
+            Self::Gap { serial, ref ops } => (4, &[serial, *ops.start(), *ops.end()]),
+        };
+        (kind, words.iter().flat_map(|word| word.to_le_bytes()).collect())
+    }
+
+    pub fn decode(kind: u8, mut body: &[u8]) -> Option<Self> {
+        let mut word = || take_word(&mut body);
+        let serial = word()?;
+        Some(match kind {
+            1 => {
+                let (view, op) = (View(word()?), word().filter(|op| op >> crate::abi::OP_BITS == 0)?);
+                Self::Invite { serial, view, op, index: word()? }
+            }
+            2 => Self::Joined { serial, takes_gso: word()? != 0 },
+            3 => Self::Left { serial },
+            4 => Self::Gap { serial, ops: word()?..=word()? },
+            _ => return None,
+        })
+    }
+}
+
+pub(super) fn frame_header(kind: u8, body: &[u8]) -> [u8; FRAME_HEADER_BYTES] {
+    let [a, b, c, d] = (body.len() as u32).to_le_bytes();
+    [a, b, c, d, kind]
+}
+
+/// Takes the kind and body of the first frame, if it is complete.
+pub(super) fn take_frame<'a>(bytes: &mut &'a [u8]) -> Option<(u8, &'a [u8])> {
+    let mut rest = *bytes;
+    let (length, [kind]) = (u32::from_le_bytes(take(&mut rest)?), take(&mut rest)?);
+    let body = rest.split_off(..length as usize)?;
+    *bytes = rest;
+    Some((kind, body))
+}
+
+/// Splits a record, followed by its index, into the payloads of Prepares. Passes each to `emit`, and whether it is the last.
+pub(super) fn fragment(
+    index: u64,
+    mut record: Vec<u8>,
+    payload_bytes: usize,
+    mut emit: impl FnMut(Vec<u8>, bool),
+) {
+    record.extend(index.to_le_bytes());
+    // Fragments of equal length can share a GSO batch.
+    let chunks = record.chunks(record.len().div_ceil(record.len().div_ceil(payload_bytes - 1)));
+    let last = chunks.len() - 1;
+    for (position, chunk) in chunks.enumerate() {
+        let flags = u8::from(position == 0) * FIRST_FRAGMENT + u8::from(position == last) * LAST_FRAGMENT;
+        emit([&[flags], chunk].concat(), position == last);
+    }
+}
+
+/// Reassembles records from consecutive Prepares.
+#[derive(Default)]
+pub(super) struct Assembler(Option<Vec<u8>>);
+
+impl Assembler {
+    /// Ignores fragments until the first one of a record.
+    pub fn push(&mut self, view: View, payload: &[u8]) -> Option<Record> {
+        let (flags, chunk) = payload.split_first()?;
+        if flags & FIRST_FRAGMENT != 0 {
+            self.0 = Some(Vec::new());
+        }
+        self.0.as_mut()?.extend_from_slice(chunk);
+        let mut bytes = self.0.take_if(|_| flags & LAST_FRAGMENT != 0)?;
+        let index = u64::from_le_bytes(*bytes.last_chunk()?);
+        bytes.truncate(bytes.len() - 8);
+        Some(Record { view, index, bytes })
+    }
+}
