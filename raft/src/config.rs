@@ -1,0 +1,53 @@
+//! A node's network and durability settings.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use electrode::config::EndpointConfig;
+use electrode::types::ReplicaId;
+
+/// When a follower acknowledges entries. Each member chooses for itself, and may choose differently at its next start.
+#[derive(Copy, Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Acks {
+    /// After your `Ready` loop has persisted them, as Raft requires.
+    #[default]
+    AfterSync,
+    /// At once, in the kernel. The entries survive a crash of the process, but not of the host. After a host crash,
+    /// the member [does not vote](crate::Node::is_recovering) until a leader has brought it up to date.
+    Kernel,
+}
+
+/// The configuration of a [`Node`](crate::Node), besides that of raft-rs.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Config {
+    /// The Raft ID and UDP address of each voter and learner, including this one. At most 32, **in the same order on every member**.
+    pub members: Vec<(u64, SocketAddr)>,
+    /// A directory for this member alone. Keep it with your storage, and delete the two together.
+    pub dir: PathBuf,
+    /// When this member acknowledges entries.
+    pub acks: Acks,
+    /// Where [`Acks::Kernel`] pins the kernel log: a directory on a BPF file system, by default `/sys/fs/bpf/electrode`.
+    pub pin_dir: PathBuf,
+    /// With [`Acks::Kernel`], how long a busy follower lets entries collect before it persists and applies them; 5 ms by default.
+    /// This does not apply while it forwards proposals or reads. Zero wakes it for every entry.
+    pub drain_interval: Duration,
+    /// The backend, group number, keys and tuning. The node overrides `members`, `me`, `may_grow`, `acks` and the incarnations.
+    pub endpoint: EndpointConfig,
+}
+
+impl Config {
+    /// Creates a configuration with [`Acks::AfterSync`]. It uses eBPF where that is available, and UDP sockets elsewhere.
+    pub fn new(members: impl IntoIterator<Item = (u64, SocketAddr)>, dir: impl Into<PathBuf>) -> Self {
+        Self {
+            members: members.into_iter().collect(),
+            dir: dir.into(),
+            acks: Acks::default(),
+            pin_dir: electrode::kept::DIR.into(),
+            drain_interval: Duration::from_millis(5),
+            endpoint: EndpointConfig::new(Vec::new(), ReplicaId(0)),
+        }
+    }
+}

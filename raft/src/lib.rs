@@ -1,0 +1,13 @@
+#![doc = include_str!("../README.md")]
+
+mod config;
+mod error;
+mod members;
+mod node;
+mod record;
+mod waker;
+
+pub use config::{Acks, Config};
+pub use electrode;
+pub use error::{Error, Result};
+pub use node::{Node, Stats};

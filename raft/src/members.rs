@@ -1,0 +1,52 @@
+//! Maps Raft IDs to the positions by which the transport knows the members.
+
+use std::net::SocketAddr;
+
+use electrode::MEMBERS_MAX;
+use electrode::types::ReplicaId;
+
+use crate::{Error, Result};
+
+pub(crate) struct Members {
+    list: Vec<(u64, SocketAddr)>,
+    me: ReplicaId,
+}
+
+impl Members {
+    pub fn new(list: Vec<(u64, SocketAddr)>, my_id: u64) -> Result<Self> {
+        if list.len() > MEMBERS_MAX {
+            return Err(Error::Members(format!("{} exceed the limit of {MEMBERS_MAX}", list.len())));
+        }
+        let mut members = Self { list, me: ReplicaId(0) };
+        for (position, id) in members.iter() {
+            if id == raft::INVALID_ID {
+                return Err(Error::Members("raft-rs reserves ID 0".into()));
+            } else if members.position(id) != Some(position) {
+                return Err(Error::Members(format!("ID {id} is listed twice")));
+            }
+        }
+        let missing = || Error::Members(format!("this node's ID {my_id} is not listed"));
+        members.me = members.position(my_id).ok_or_else(missing)?;
+        Ok(members)
+    }
+
+    pub fn me(&self) -> ReplicaId {
+        self.me
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (ReplicaId, u64)> {
+        (0..).map(ReplicaId).zip(self.list.iter().map(|(id, _)| *id))
+    }
+
+    pub fn position(&self, id: u64) -> Option<ReplicaId> {
+        self.iter().find_map(|(position, other)| (other == id).then_some(position))
+    }
+
+    pub fn id(&self, position: ReplicaId) -> u64 {
+        self.list[position.index()].0
+    }
+
+    pub fn addresses(&self) -> Vec<SocketAddr> {
+        self.list.iter().map(|(_, address)| *address).collect()
+    }
+}

@@ -1,0 +1,130 @@
+//! Following: appends the broadcast entries, and decides when the gate may be open.
+
+use electrode::transport::Invitation;
+use electrode::types::View;
+use raft::eraftpb::{Message, MessageType};
+use raft::{INVALID_INDEX, RawNode, StateRole, Storage};
+
+use super::Node;
+use super::plant::{Plant, planted};
+use crate::{Error, Result, record};
+
+impl<T: Storage> Node<T> {
+    /// Appends the records that the transport holds. They are acknowledged, so they bypass `step`, which may ignore entries.
+    pub(super) fn append_records(&mut self) -> Result<()> {
+        let raft = &mut self.raw.raft;
+        while let Some(record) = self.transport.next_record() {
+            let (term, index, stored) = (record.view.0, record.index, raft.raft_log.last_index());
+            let entries = record::decode(record).ok_or(Error::Malformed(index))?;
+            match stored.checked_sub(index - entries.len() as u64) {
+                Some(known) if raft.raft_log.last_term() == term => {
+                    let new = entries.get(known as usize..).unwrap_or_default();
+                    raft.raft_log.append(new);
+                    raft.election_elapsed = 0;
+                    self.stats.entries_received += new.len() as u64;
+                }
+                // The record is from before a restart, and a later leader has changed the log since.
+                _ if raft.term > term => {}
+                _ => return Err(Error::StorageBehind { acknowledged: index, stored }),
+            }
+        }
+        let log = &mut raft.raft_log;
+        if self.transport.commit() > log.committed {
+            log.commit_to(self.transport.commit().min(log.last_index()));
+        }
+        Ok(())
+    }
+
+    /// Runs a call that may vote, campaign or truncate the log. The log then has every acknowledged entry (X2).
+    pub(super) fn frozen<R>(&mut self, call: impl FnOnce(&mut RawNode<T>) -> R) -> Result<R> {
+        if !planted(Plant::NoFreeze) {
+            self.transport.freeze()?;
+            self.append_records()?;
+        }
+        let result = call(&mut self.raw);
+        self.reconcile()?;
+        self.transport.resume()?;
+        Ok(result)
+    }
+
+    /// X5.
+    pub(super) fn may_vote(&self) -> bool {
+        !self.transport.is_recovering() || planted(Plant::VoteWhileRecovering)
+    }
+
+    pub(super) fn step_message(&mut self, message: Message) -> Result<raft::Result<()>> {
+        use MessageType::{MsgHeartbeat, MsgRequestPreVote, MsgRequestVote, MsgSnapshot, MsgTimeoutNow};
+        let (kind, term) = (message.msg_type, self.raw.raft.term);
+        let is_election = matches!(kind, MsgRequestVote | MsgRequestPreVote | MsgTimeoutNow);
+        if !self.may_vote() && is_election {
+            return Ok(Ok(()));
+        }
+        if !self.may_vote() && kind == MsgHeartbeat && message.term < term {
+            // Otherwise only a campaign would tell that leader about the higher term.
+            let (msg_type, from, to) = (MessageType::MsgAppendResponse, message.to, message.from);
+            self.raw.raft.msgs.push(Message { msg_type, from, to, term, ..Message::default() });
+        }
+        if kind == MsgHeartbeat
+            && message.commit > self.raw.raft.raft_log.last_index()
+            && !planted(Plant::NoDrain)
+        {
+            // X3: raft-rs would panic.
+            self.transport.drain()?;
+            self.append_records()?;
+            if message.commit > self.raw.raft.raft_log.last_index() {
+                // The leader created the heartbeat before it learned that this member has restarted.
+                return Ok(Ok(()));
+            }
+        }
+        if kind == MsgTimeoutNow {
+            self.frozen(|raw| if can_campaign(raw) { raw.step(message) } else { Ok(()) })
+        } else if is_election || kind == MsgSnapshot || message.term > term {
+            self.frozen(|raw| raw.step(message))
+        } else {
+            Ok(self.raw.step(message))
+        }
+    }
+
+    /// Whether raft-rs takes entries from the leader of `invitation`.
+    fn follows(&self, invitation: &Invitation) -> bool {
+        let raft = &self.raw.raft;
+        (raft.state, raft.term) == (StateRole::Follower, invitation.view.0)
+            && raft.pending_request_snapshot == INVALID_INDEX
+            && raft.snap().is_none()
+    }
+
+    /// X1: an invitation's index has the leader's term, so a log that matches there is a prefix of the leader's.
+    fn has_log_for(&self, invitation: &Invitation) -> bool {
+        let log = &self.raw.raft.raft_log;
+        log.persisted >= invitation.index
+            && (log.match_term(log.persisted, invitation.view.0) || planted(Plant::JoinOverStaleTail))
+    }
+
+    /// X4. A later leader may have truncated the log, so a fully persisted log covers every record.
+    pub(super) fn report_persisted(&mut self) -> Result<()> {
+        let log = &self.raw.raft.raft_log;
+        if log.persisted == log.last_index() || planted(Plant::AckBeforeSync) {
+            self.transport.set_persisted(View(u64::MAX), u64::MAX)?;
+        } else if let Ok(term) = log.term(log.persisted) {
+            self.transport.set_persisted(View(term), log.persisted)?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn reconcile_follower(&mut self) -> Result<()> {
+        if self.transport.following().is_some_and(|joined| !self.follows(&joined)) {
+            self.transport.leave()?;
+        }
+        self.append_records()?;
+        self.report_persisted()?;
+        if self.transport.invitation().is_some_and(|new| self.follows(&new) && self.has_log_for(&new)) {
+            self.transport.join()?;
+        }
+        self.append_records()
+    }
+}
+
+/// A sole voter wins at once, and raft-rs then asserts that its log is persisted. The drain may just have extended that log.
+pub(super) fn can_campaign<T: Storage>(raw: &RawNode<T>) -> bool {
+    !raw.raft.prs().is_singleton() || raw.raft.raft_log.persisted == raw.raft.raft_log.last_index()
+}

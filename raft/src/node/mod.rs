@@ -1,0 +1,194 @@
+//! The node: a `RawNode` with its transport. IDs such as X2 refer to the repository's `paper-notes/rules.md`.
+
+mod follower;
+mod leader;
+mod network;
+mod plant;
+mod raw;
+#[cfg(test)]
+mod tests;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::task::Waker;
+
+use electrode::Endpoint;
+use electrode::auth::Keys;
+use electrode::config::EndpointConfig;
+use electrode::transport::{self, Durability, Transport};
+use raft::{RawNode, Storage};
+use slog::Logger;
+
+use self::leader::Leader;
+use self::network::Network;
+use self::plant::{Plant, planted};
+use crate::members::Members;
+use crate::waker::Doorbell;
+use crate::{Acks, Config, Error, Result};
+
+/// A raft-rs node with a network. It takes the place of [`RawNode`], and has the same methods.
+///
+/// Pass the messages of each `Ready` to [`send`](Self::send), and sleep in [`wait`](Self::wait). The node dereferences to its
+/// `RawNode` for reading only, because the kernel must stop acknowledging before some changes.
+/// See the [crate documentation](crate) for an example.
+#[non_exhaustive]
+pub struct Node<T: Storage> {
+    raw: RawNode<T>,
+    transport: Transport,
+    members: Members,
+    leader: Leader,
+    network: Network,
+    doorbell: Arc<Doorbell>,
+    stats: Stats,
+    /// The methods of `RawNode` cannot return this, so the next `wait` does.
+    failure: Option<Error>,
+}
+
+/// A node's counters.
+#[derive(Copy, Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Stats {
+    /// Entries that this node has broadcast as leader.
+    pub entries_broadcast: u64,
+    /// Entries that it has sent in `MsgAppend`, to followers that were catching up.
+    pub entries_unicast: u64,
+    /// Entries that it has appended from broadcasts as follower.
+    pub entries_received: u64,
+    /// Messages that were not sent: the receiver has no address, its queue is full, or the message is too large.
+    pub messages_dropped: u64,
+    /// Received messages and datagrams that were malformed or came from a member with other settings.
+    pub messages_rejected: u64,
+}
+
+impl<T: Storage> Node<T> {
+    /// Like [`RawNode::new`], and opens the network. Entries that the kernel acknowledged before a crash are in the first `Ready`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a configuration is invalid, the address or the directory is unusable, or with [`Error::StorageBehind`].
+    pub fn new(raft_config: &raft::Config, store: T, logger: &Logger, config: Config) -> Result<Self> {
+        let members = Members::new(config.members.clone(), raft_config.id)?;
+        let raw = RawNode::new(raft_config, store, logger)?;
+        let logger = logger.new(slog::o!("raft_id" => raft_config.id));
+        let network = Network::new(&config, logger.clone());
+
+        let endpoint = EndpointConfig {
+            members: members.addresses(),
+            me: members.me(),
+            may_grow: true,
+            ..config.endpoint
+        };
+        let (mut settings, log) = (transport::Config::new(endpoint, config.dir), &raw.raft.raft_log);
+        settings.durability = match config.acks {
+            Acks::AfterSync => Durability::Synced,
+            Acks::Kernel if planted(Plant::LogNotPinned) => Durability::Memory,
+            Acks::Kernel => Durability::Process,
+        };
+        settings.pin_dir = config.pin_dir;
+        // Applications often bootstrap with a snapshot and a term.
+        settings.has_log = raw.raft.vote != raft::INVALID_ID || log.first_index() <= log.last_index();
+        let mut transport = Transport::open(settings)?;
+        let doorbell =
+            Doorbell::new().map_err(|source| electrode::Error::Io { what: "socketpair", source })?;
+        transport.wake_on(doorbell.fd())?;
+
+        slog::info!(logger, "opened the network"; "backend" => ?transport.endpoint().choice(), "acks" => ?config.acks);
+        if transport.is_recovering() {
+            slog::warn!(
+                logger,
+                "acknowledged entries may be lost; this member does not vote until it has caught up"
+            );
+        }
+        let (leader, stats, failure) = Default::default();
+        let mut node =
+            Self { raw, transport, members, leader, network, doorbell: doorbell.into(), stats, failure };
+        node.append_records()?;
+        Ok(node)
+    }
+
+    /// Returns a waker that ends the current or next [`Self::wait`], for threads that submit proposals.
+    pub fn waker(&self) -> Waker {
+        Arc::clone(&self.doorbell).into()
+    }
+
+    /// Replaces [`Config::members`]. Call it on every member when you add one or an address changes.
+    ///
+    /// Append a new member, or put it in the position of a removed one. The other members keep their positions.
+    ///
+    /// # Errors
+    ///
+    /// Fails without any change if the list is invalid or shorter, moves a member to another position, or changes this node's address.
+    pub fn set_members(&mut self, members: impl IntoIterator<Item = (u64, SocketAddr)>) -> Result<()> {
+        let members = Members::new(members.into_iter().collect(), self.raw.raft.id)?;
+        if members.iter().count() < self.members.iter().count() {
+            return Err(Error::Members(
+                "the list cannot shrink: keep a removed member until another replaces it".into(),
+            ));
+        }
+        let replaced: Vec<_> =
+            self.members.iter().filter(|(position, id)| members.id(*position) != *id).collect();
+        if let Some((_, id)) = replaced.iter().find(|(_, id)| members.position(*id).is_some()) {
+            return Err(Error::Members(format!("ID {id} has changed its position")));
+        }
+        self.transport.set_members(&members.addresses())?;
+        self.members = members;
+        self.leader.on_membership_changed();
+        self.attempt(|node| {
+            Ok(replaced.iter().try_for_each(|(peer, _)| node.transport.replace_member(*peer))?)
+        });
+        self.check()
+    }
+
+    /// Whether this member may have lost entries that it acknowledged with [`Acks::Kernel`]. It neither votes nor campaigns
+    /// until a leader has brought it up to date.
+    pub fn is_recovering(&self) -> bool {
+        self.transport.is_recovering()
+    }
+
+    /// Lets a [recovering](Self::is_recovering) member vote with the log that it has. **Committed entries may be lost.**
+    ///
+    /// This is for a group that cannot elect a leader, because too many hosts crashed together. Call it only while all members
+    /// run and reach each other, and then let the member with the most recent log [campaign](Self::campaign).
+    pub fn accept_data_loss(&mut self) -> Result<()> {
+        Ok(self.transport.accept_data_loss()?)
+    }
+
+    /// Rotates the authentication keys; see [`Endpoint::set_keys`].
+    pub fn set_keys(&mut self, keys: &Keys) -> Result<()> {
+        Ok(self.transport.set_keys(keys)?)
+    }
+
+    /// The node's counters.
+    pub fn stats(&self) -> Stats {
+        self.stats
+    }
+
+    /// The endpoint. [`Endpoint::choice`] says whether it uses eBPF, and [`Endpoint::stats`] has the kernel's counters.
+    pub fn endpoint(&self) -> &Endpoint {
+        self.transport.endpoint()
+    }
+
+    /// Runs `work` unless the node has stopped. An error stops it.
+    fn attempt<R>(&mut self, work: impl FnOnce(&mut Self) -> Result<R>) -> Option<R> {
+        if self.failure.is_some() {
+            return None;
+        }
+        work(self)
+            .map_err(|error| {
+                self.failure = Some(error);
+                // The first error is the one to report.
+                let _ = self.transport.leave();
+            })
+            .ok()
+    }
+
+    fn check(&mut self) -> Result<()> {
+        self.failure.as_mut().map_or(Ok(()), |failure| Err(std::mem::replace(failure, Error::Stopped)))
+    }
+
+    /// Brings the transport and raft-rs in line with each other's role and progress.
+    fn reconcile(&mut self) -> Result<()> {
+        self.leader.reconcile(&mut self.raw, &mut self.transport, &self.members)?;
+        self.reconcile_follower()
+    }
+}

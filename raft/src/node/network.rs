@@ -1,0 +1,193 @@
+//! Sending and receiving raft-rs's messages, and waiting for them.
+
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use electrode::Patience;
+use electrode::transport::{Incoming, MESSAGE_BYTES_MAX};
+use electrode::types::ReplicaId;
+use protobuf::Message as _;
+use raft::eraftpb::{Message, MessageType};
+use raft::{SnapshotStatus, Storage};
+use slog::Logger;
+
+use super::{Node, leader};
+use crate::{Acks, Config, Result};
+
+/// After it has forwarded a request, a follower wakes for every entry for this long.
+const EAGER_AFTER_REQUEST: Duration = Duration::from_millis(200);
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+
+pub(super) struct Network {
+    logger: Logger,
+    warned_at: Option<Instant>,
+    /// Zero if a follower wakes for every entry.
+    drain_interval: Duration,
+    /// This many datagrams in the kernel log end a drain interval.
+    drain_slots: u64,
+    /// `Stats::entries_received` before the last sleep.
+    entries_seen: u64,
+    forwarded_at: Option<Instant>,
+    /// The members to which a snapshot is on its way.
+    snapshots: Vec<(ReplicaId, u64)>,
+}
+
+impl Network {
+    pub fn new(config: &Config, logger: Logger) -> Self {
+        let drain_interval = if config.acks == Acks::Kernel { config.drain_interval } else { Duration::ZERO };
+        let drain_slots = config.endpoint.log_slots.div_ceil(4).into();
+        let (warned_at, entries_seen, forwarded_at, snapshots) = Default::default();
+        Self { logger, warned_at, drain_interval, drain_slots, entries_seen, forwarded_at, snapshots }
+    }
+
+    fn warn(&mut self, text: std::fmt::Arguments<'_>) {
+        if self.warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
+            self.warned_at = Some(Instant::now());
+            slog::warn!(self.logger, "{}", text);
+        }
+    }
+
+    /// The longest sleep, and what ends it. An idle follower wakes for the first entry.
+    fn wake_policy(&mut self, entries_received: u64) -> (Duration, Patience) {
+        let collects = std::mem::replace(&mut self.entries_seen, entries_received) < entries_received
+            && !self.drain_interval.is_zero()
+            && self.forwarded_at.is_none_or(|at| at.elapsed() >= EAGER_AFTER_REQUEST);
+        if collects {
+            (self.drain_interval, Patience::Batch(self.drain_slots))
+        } else {
+            (Duration::MAX, Patience::Eager)
+        }
+    }
+}
+
+/// The network.
+impl<T: Storage> Node<T> {
+    /// Sends messages of a `Ready` or `LightReady`, without blocking. The node calls `report_snapshot` and `report_unreachable` for them.
+    ///
+    /// You may instead send any message, such as a large snapshot, over a transport of your own, and pass it to the receiver's [`Self::step`].
+    pub fn send(&mut self, messages: impl IntoIterator<Item = Message>) {
+        let mut messages = messages.into_iter().peekable();
+        if messages.peek().is_some() {
+            self.attempt(|node| {
+                messages.for_each(|message| node.send_one(&message));
+                Ok(node.transport.flush()?)
+            });
+        }
+    }
+
+    fn send_one(&mut self, message: &Message) {
+        match (self.queue(message), message.msg_type) {
+            (Ok(peer), MessageType::MsgSnapshot) => self.network.snapshots.push((peer, message.to)),
+            (Ok(_), MessageType::MsgAppend) => self.stats.entries_unicast += message.entries.len() as u64,
+            (Ok(_), MessageType::MsgPropose | MessageType::MsgReadIndex) => {
+                self.network.forwarded_at = Some(Instant::now())
+            }
+            (Ok(_), _) => {}
+            (Err(reason), kind) => {
+                self.stats.messages_dropped += 1;
+                self.network.warn(format_args!("dropped a {kind:?} for member {}: {reason}", message.to));
+                match kind {
+                    MessageType::MsgSnapshot => self.raw.report_snapshot(message.to, SnapshotStatus::Failure),
+                    _ => self.raw.report_unreachable(message.to),
+                }
+            }
+        }
+    }
+
+    fn queue(&mut self, message: &Message) -> std::result::Result<ReplicaId, &'static str> {
+        let peer = self.members.position(message.to).ok_or("it has no address; call `set_members`")?;
+        let entry_bytes: usize =
+            message.entries.iter().map(|entry| entry.data.len() + entry.context.len()).sum();
+        let fits = entry_bytes + message.get_snapshot().data.len() <= MESSAGE_BYTES_MAX;
+        let bytes = fits.then(|| message.write_to_bytes().ok()).flatten();
+        let bytes = bytes.filter(|bytes| bytes.len() <= MESSAGE_BYTES_MAX).ok_or("it exceeds 1 GiB")?;
+        let is_queued = match message.msg_type {
+            MessageType::MsgHeartbeat | MessageType::MsgHeartbeatResponse => {
+                self.transport.send_unreliable(peer, &bytes)
+            }
+            _ => self.transport.send(peer, &bytes),
+        };
+        is_queued.then_some(peer).ok_or("its queue is full")
+    }
+
+    /// Sleeps until something arrives, the [waker](Self::waker) is woken or `timeout` elapses, and steps what has arrived.
+    /// It may return early, and does not sleep while the node has a `Ready`.
+    ///
+    /// Like `step`, it must not be called between `ready` and `advance`.
+    ///
+    /// # Errors
+    ///
+    /// Returns a failure of the socket or the directory, including one in an earlier call. The node has then stopped: drop it.
+    pub fn wait(&mut self, timeout: Duration) -> Result<()> {
+        self.wait_with_clients(timeout, &mut |_, _| {})
+    }
+
+    /// Like [`Self::wait`], for a service whose clients share the node's port. It passes the source and payload of
+    /// [their datagrams](electrode::Event::Message) to `on_client`.
+    pub fn wait_with_clients(
+        &mut self,
+        timeout: Duration,
+        on_client: &mut dyn FnMut(SocketAddr, &[u8]),
+    ) -> Result<()> {
+        self.attempt(|node| {
+            node.reconcile()?;
+            if node.raw.has_ready() {
+                node.transport.flush()?;
+            } else {
+                node.announce_commit()?;
+                let (sleep_max, patience) = node.network.wake_policy(node.stats.entries_received);
+                node.transport.wait(timeout.min(sleep_max), patience)?;
+            }
+            node.doorbell.clear();
+            node.transport.poll(on_client)?;
+            node.step_incoming()
+        });
+        self.check()
+    }
+
+    /// Queues a datagram for a client of [`Self::wait_with_clients`]. The next wait sends it.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the payload does not fit in a datagram.
+    pub fn send_to_client(&mut self, to: SocketAddr, payload: &[u8]) -> Result<()> {
+        Ok(self.transport.send_to_client(to, payload)?)
+    }
+
+    /// Takes the place of the empty `MsgAppend`s with which raft-rs announces its commit index.
+    pub(super) fn announce_commit(&mut self) -> Result<()> {
+        if self.raw.raft.should_bcast_commit() && !self.transport.is_commit_announced() {
+            self.transport.announce_commit()?;
+        }
+        Ok(())
+    }
+
+    fn step_incoming(&mut self) -> Result<()> {
+        self.append_records()?;
+        while let Some(incoming) = self.transport.next_incoming() {
+            match incoming {
+                Incoming::Message(peer, bytes) => match Message::parse_from_carllerche_bytes(&bytes.into()) {
+                    // raft-rs refuses proposals without a leader, and responses of removed members. Both count as lost.
+                    Ok(message) if message.to == self.raw.raft.id => drop(self.step_message(message)?),
+                    _ => self.reject(self.endpoint().members()[peer.index()]),
+                },
+                Incoming::Restarted(peer) => leader::probe_again(&mut self.raw.raft, self.members.id(peer)),
+                Incoming::Rejected(from) => self.reject(from),
+                _ => {}
+            }
+        }
+        for (_, id) in
+            self.network.snapshots.extract_if(.., |(peer, _)| self.transport.queued_bytes(*peer) == 0)
+        {
+            self.raw.report_snapshot(id, SnapshotStatus::Finish);
+        }
+        self.reconcile()
+    }
+
+    fn reject(&mut self, from: SocketAddr) {
+        self.stats.messages_rejected += 1;
+        self.network.warn(format_args!(
+            "rejected a message from {from}: check that it lists the same members in the same order, with the same group and keys"
+        ));
+    }
+}

@@ -1,0 +1,198 @@
+//! raft-rs's features over the adapter, restarts, and bad input.
+
+use super::*;
+
+#[test]
+fn entries_of_any_size_travel_by_broadcast_and_leadership_can_be_transferred() {
+    for mut group in Group::variants() {
+        let unicast = group.at(1).node.stats().entries_unicast;
+        let values = [1, 1374, 1375, 70_000, 3_000_000, 2].map(|size: usize| vec![size as u8; size]);
+        for value in &values {
+            group.at(1).node.propose(b"context".into(), value.clone()).unwrap();
+            group.at(1).step();
+        }
+        group.converge(1, ALL);
+        assert!(
+            group.at(2).applied == values
+                && group.at(3).log().all_entries() == group.at(1).log().all_entries()
+        );
+        assert_eq!(
+            (group.at(1).node.stats().entries_unicast, group.at(3).node.stats().entries_received),
+            (unicast, 6)
+        );
+        let (leader, follower) =
+            (group.at(1).node.endpoint().stats().unwrap(), group.at(2).node.endpoint().stats().unwrap());
+        assert_eq!(leader.carriers > 0 && follower.logged_by_kernel > 0, group.kernel.is_some());
+
+        for (old, new) in [(1, 3), (3, 1)] {
+            group.at(old).propose("in flight");
+            group.at(old).node.transfer_leader(new);
+            group.converge(new, ALL);
+            group.at(2).propose("forwarded");
+            group.run(ALL, |group| group.at(2).applied.ends_with(&["in flight".into(), "forwarded".into()]));
+            group.at(2).node.read_index(b"read".into());
+            group.run(ALL, |group| !group.at(2).reads.is_empty());
+            assert_eq!(group.at(2).reads.remove(0).index, group.at(new).log().last_index());
+        }
+    }
+}
+
+#[test]
+fn a_learner_starts_from_a_large_snapshot_and_another_takes_its_position() {
+    for mut group in Group::variants() {
+        group.at(1).filter = |message| {
+            message
+                .snapshot
+                .as_mut()
+                .into_iter()
+                .for_each(|snapshot| snapshot.data = vec![7; 2_000_000].into());
+            true
+        };
+        for id in [4, 99] {
+            group.propose_change(&[(ConfChangeType::AddLearnerNode, id)]);
+            group.converge(1, ALL);
+            let index = group.at(1).propose("compacted");
+            group.converge(1, ALL);
+            group.at(1).node.store().wl().compact(index).unwrap();
+            assert!(group.at(1).node.stats().messages_dropped > 0, "the learner has no address yet");
+            group.addresses[3].0 = id;
+            group.add_addresses();
+            group.start(id, MemStorage::new());
+            group.converge(1, &[1, 2, 3, id]);
+            assert!(group.at(id).snapshots == [vec![7; 2_000_000]]);
+
+            [2, 3].iter().for_each(|voter| group.at(*voter).node.transport.leave().unwrap());
+            group.at(1).propose("needs a voter");
+            group.run(&[1, id], |group| group.at(1).node.raft.prs().get(id).unwrap().matched > index);
+            assert_eq!(group.at(1).log().committed, index);
+            group.propose_change(&[(ConfChangeType::RemoveNode, id)]);
+            group.converge(1, ALL);
+            group.stop(id);
+        }
+    }
+}
+
+#[test]
+fn a_follower_beyond_the_backlog_catches_up_through_raft() {
+    let mut group = Group::over_udp(Acks::AfterSync);
+    for _ in 0..=electrode::transport::BACKLOG_BYTES_MAX >> 22 {
+        group.at(1).propose(vec![0; 4 << 20]);
+        group.converge(1, &[1, 2]);
+    }
+    assert_eq!(group.at(1).node.raft.prs().get(3).unwrap().state, raft::ProgressState::Probe);
+    let index = group.at(1).log().last_index();
+    group.at(1).node.store().wl().compact(index).unwrap();
+    group.converge(1, ALL);
+    assert_eq!(group.at(3).snapshots.len(), 1);
+}
+
+/// Member 2 has acknowledged an entry that is only in its journal.
+fn group_with_journal() -> Group {
+    let mut group = Group::over_udp(Acks::Kernel);
+    group.at(1).propose("entry");
+    group.run(&[1], |group| {
+        group.at(2).poll();
+        !group.at(1).applied.is_empty()
+    });
+    group
+}
+
+#[test]
+fn after_a_clean_stop_or_as_leader_a_member_survives_a_reboot() {
+    let mut group = group_with_journal();
+    for (id, storage) in [(1, group.crash(1)), (2, group.stop(2))] {
+        group.reboot(id);
+        group.start(id, storage);
+        assert_eq!((group.at(id).node.is_recovering(), group.at(id).log().last_index()), (false, 2));
+    }
+}
+
+#[test]
+fn a_member_whose_files_are_lost_or_damaged_recovers() {
+    let damages: [fn(std::path::PathBuf) -> std::io::Result<()>; 3] = [
+        std::fs::remove_dir_all,
+        |dir| std::fs::remove_file(dir.join("journal-0")),
+        |dir| {
+            std::fs::write(dir.join("journal-0"), std::fs::read(dir.join("journal-0"))?.to_ascii_uppercase())
+        },
+    ];
+    for damage in damages {
+        let mut group = group_with_journal();
+        let storage = group.crash(2);
+        damage(group.config(2).dir).unwrap();
+        group.start(2, storage);
+        assert!(group.at(2).node.is_recovering());
+    }
+    let Some(mut group) = Group::over_ebpf(Acks::Kernel) else { return };
+    let storage = group.crash(2);
+    std::fs::read_dir(group.config(2).pin_dir)
+        .unwrap()
+        .for_each(|log| _ = std::fs::remove_dir_all(log.unwrap().path()));
+    group.start(2, storage);
+    assert!(group.at(2).node.is_recovering());
+}
+
+#[test]
+fn after_a_power_cut_the_operator_can_accept_the_loss() {
+    let mut group = group_with_journal();
+    for (id, storage) in [1, 2, 3].map(|id| (id, group.crash(id))) {
+        group.reboot(id);
+        group.start(id, storage);
+    }
+    group.at(1).node.campaign().unwrap();
+    group.run_briefly(ALL);
+    assert_eq!(group.at(1).node.raft.state, StateRole::Candidate);
+    group.at(2).node.accept_data_loss().unwrap();
+    group.elect(1, ALL);
+    assert_eq!(group.at(3).applied, ["entry"]);
+}
+
+#[test]
+fn mistakes_are_named() {
+    let mut group = group_with_journal();
+    let [one, two, three, ..] = group.addresses[..] else { unreachable!() };
+    group.crash(2);
+    for (id, members, cause) in [
+        (2, vec![one, three], "ID 2 is not listed"),
+        (2, vec![one, two, (1, three.1)], "ID 1 is listed twice"),
+        (2, vec![(0, one.1), two], "reserves ID 0"),
+        (2, vec![two; 300], "limit of 32"),
+        (2, vec![two, (3, two.1)], "share the address"),
+        (3, vec![one, two, three], "another member is using it"),
+        (2, vec![one, two, three], "its storage has lost"),
+    ] {
+        let error = group.open(id, new_storage(), Config { members, ..group.config(id) }).err().expect(cause);
+        assert!(error.to_string().contains(cause), "{error}");
+    }
+    for (members, cause) in
+        [(vec![one, two], "cannot shrink"), (vec![one, three, two], "changed its position")]
+    {
+        assert!(group.at(1).node.set_members(members).unwrap_err().to_string().contains(cause));
+    }
+    let mut reordered =
+        group.open(2, new_storage(), Config { members: vec![one, three, two], ..group.config(4) }).unwrap();
+    reordered.wait(Duration::ZERO).unwrap();
+    group.run(&[1], |group| group.at(1).node.stats().messages_rejected > 0);
+}
+
+#[test]
+fn a_node_whose_directory_fails_stops() {
+    let mut group = Group::over_udp(Acks::Kernel);
+    std::fs::remove_dir_all(group.config(2).dir).unwrap();
+    assert!(group.at(2).node.campaign().is_err());
+    assert!(group.at(2).node.wait(Duration::ZERO).unwrap_err().to_string().starts_with("directory /"));
+    assert!(matches!(group.at(2).node.wait(Duration::ZERO), Err(crate::Error::Stopped)));
+}
+
+#[test]
+fn a_waker_ends_each_wait() {
+    let mut group = Group::over_udp(Acks::AfterSync);
+    group.run_briefly(&[2]);
+    for _ in 0..3 {
+        let waker = group.at(2).node.waker();
+        std::thread::scope(|scope| {
+            scope.spawn(|| waker.wake());
+            group.at(2).node.wait(Duration::MAX).unwrap();
+        });
+    }
+}

@@ -1,0 +1,263 @@
+//! Groups in one thread. A member runs only when the test says so, while its kernel keeps acknowledging.
+
+mod features;
+mod hazards;
+
+use std::collections::BTreeMap;
+use std::net::{SocketAddr, UdpSocket};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use electrode::config::{Backend, UdpSend};
+use electrode::fabric::{BpfFs, Fabric, FabricConfig};
+use electrode::transport::PeerState;
+use protobuf::Message as _;
+use raft::StateRole;
+use raft::prelude::*;
+use raft::storage::MemStorage;
+
+use crate::{Acks, Config, Node};
+
+struct Member {
+    node: Node<MemStorage>,
+    /// The data of the entries applied since the last start, without empty ones.
+    applied: Vec<Bytes>,
+    snapshots: Vec<Bytes>,
+    reads: Vec<ReadState>,
+    /// Changes an outgoing message, or drops it by returning `false`.
+    filter: fn(&mut Message) -> bool,
+}
+
+impl Member {
+    fn poll(&mut self) {
+        self.node.wait(Duration::ZERO).unwrap();
+    }
+
+    fn step(&mut self) {
+        self.poll();
+        if self.node.has_ready() {
+            let mut ready = self.node.ready();
+            self.persist(&mut ready);
+            let mut light = self.node.advance_append(ready);
+            self.send(light.take_messages());
+            self.apply(light.take_committed_entries());
+            self.node.advance_apply();
+            self.node.store().wl().set_hardstate(self.node.raft.hard_state());
+        }
+    }
+
+    fn persist(&mut self, ready: &mut Ready) {
+        self.send(ready.take_messages());
+        if !ready.snapshot().is_empty() {
+            self.node.store().wl().apply_snapshot(ready.snapshot().clone()).unwrap();
+            self.snapshots.push(ready.snapshot().data.clone());
+        }
+        self.apply(ready.take_committed_entries());
+        self.reads.extend(ready.take_read_states());
+        self.node.store().wl().append(ready.entries()).unwrap();
+        self.send(ready.take_persisted_messages());
+    }
+
+    fn send(&mut self, mut messages: Vec<Message>) {
+        messages.retain_mut(self.filter);
+        self.node.send(messages);
+    }
+
+    fn apply(&mut self, entries: Vec<Entry>) {
+        for entry in entries {
+            if entry.entry_type == EntryType::EntryConfChangeV2 {
+                let state =
+                    self.node.apply_conf_change(&ConfChangeV2::parse_from_bytes(&entry.data).unwrap());
+                self.node.store().wl().set_conf_state(state.unwrap());
+            } else if !entry.data.is_empty() {
+                self.applied.push(entry.data);
+            }
+        }
+    }
+
+    fn log(&self) -> &raft::RaftLog<MemStorage> {
+        &self.node.raft.raft_log
+    }
+
+    fn propose(&mut self, data: impl Into<Vec<u8>>) -> u64 {
+        self.node.propose(Vec::new(), data.into()).unwrap();
+        self.log().last_index()
+    }
+}
+
+/// Members 1 to 3 vote at first. There are hosts for two more.
+struct Group {
+    members: BTreeMap<u64, Member>,
+    addresses: Vec<(u64, SocketAddr)>,
+    acks: Acks,
+    dir: tempfile::TempDir,
+    kernel: Option<(Fabric, BpfFs)>,
+}
+
+const HOSTS: usize = 5;
+const ALL: &[u64] = &[1, 2, 3];
+
+impl Group {
+    fn over_udp(acks: Acks) -> Self {
+        // Each group has a loopback address of its own, so that no other test takes the port of a stopped member.
+        let [a, b, ..] = std::hash::BuildHasher::hash_one(&std::hash::RandomState::new(), ()).to_le_bytes();
+        let sockets = [(); HOSTS].map(|()| UdpSocket::bind(SocketAddr::from(([127, a, b, 2], 0))).unwrap());
+        Self::new(acks, sockets.map(|socket| socket.local_addr().unwrap()).into(), None)
+    }
+
+    fn over_ebpf(acks: Acks) -> Option<Self> {
+        if !cfg!(feature = "ebpf") {
+            return None;
+        }
+        let fabric = Fabric::new(FabricConfig { hosts: HOSTS, ..FabricConfig::default() });
+        let fabric =
+            fabric.map_err(|reason| electrode_testkit::skip("electrode-raft over eBPF", reason)).ok()?;
+        (0..HOSTS).for_each(|host| fabric.pin_neighbours(host).unwrap());
+        let addresses = fabric.hosts().iter().map(|host| (host.addr(), 7000).into()).collect();
+        Some(Self::new(acks, addresses, Some((fabric, BpfFs::new().unwrap()))))
+    }
+
+    /// Both kinds of acks over both backends.
+    fn variants() -> impl Iterator<Item = Self> {
+        let acks = || [Acks::AfterSync, Acks::Kernel].into_iter();
+        acks().map(Self::over_udp).chain(acks().filter_map(Self::over_ebpf))
+    }
+
+    /// Member 1 leads, and the others have joined.
+    fn new(acks: Acks, addresses: Vec<SocketAddr>, kernel: Option<(Fabric, BpfFs)>) -> Self {
+        let (addresses, dir) = ((1..).zip(addresses).collect(), tempfile::tempdir().unwrap());
+        let mut group = Self { members: BTreeMap::new(), addresses, acks, dir, kernel };
+        ALL.iter().for_each(|id| group.start(*id, new_storage()));
+        group.elect(1, ALL);
+        group
+    }
+
+    fn config(&self, id: u64) -> Config {
+        let known = if ALL.contains(&id) { ALL.len() } else { HOSTS };
+        let mut config = Config::new(self.addresses[..known].to_vec(), self.dir.path().join(id.to_string()));
+        (config.acks, config.endpoint.log_slots, config.endpoint.backend) =
+            (self.acks, 1024, Backend::Udp(UdpSend::Mmsg));
+        if let Some((_, bpf_fs)) = &self.kernel {
+            (config.pin_dir, config.endpoint.backend) = (bpf_fs.path(), Backend::Ebpf);
+        }
+        config
+    }
+
+    fn open(&self, id: u64, storage: MemStorage, config: Config) -> crate::Result<Node<MemStorage>> {
+        let plant = super::plant::PLANT.get();
+        let open = || {
+            super::plant::PLANT.set(plant);
+            Node::new(&raft::Config::new(id), storage, &slog::Logger::root(slog::Discard, slog::o!()), config)
+        };
+        match self.kernel.as_ref().zip(self.addresses.iter().position(|(other, _)| *other == id)) {
+            Some(((fabric, _), host)) => fabric.host(host).netns().run(open).unwrap(),
+            None => open(),
+        }
+    }
+
+    fn start(&mut self, id: u64, storage: MemStorage) {
+        let (node, (applied, snapshots, reads)) =
+            (self.open(id, storage, self.config(id)).unwrap(), Default::default());
+        self.members.insert(id, Member { node, applied, snapshots, reads, filter: |_| true });
+    }
+
+    fn at(&mut self, id: u64) -> &mut Member {
+        self.members.get_mut(&id).unwrap()
+    }
+
+    fn stop(&mut self, id: u64) -> MemStorage {
+        self.members.remove(&id).unwrap().node.store().clone()
+    }
+
+    /// A node that is dropped during a panic leaves everything as a killed process does.
+    fn crash(&mut self, id: u64) -> MemStorage {
+        let (storage, member) = (self.at(id).node.store().clone(), self.members.remove(&id));
+        let _ = catch_unwind(AssertUnwindSafe(move || {
+            let _member = member;
+            resume_unwind(Box::new(()))
+        }));
+        storage
+    }
+
+    /// Changes the boot ID that a stopped member has recorded.
+    fn reboot(&self, id: u64) {
+        let path = self.config(id).dir.join("transport.toml");
+        std::fs::write(
+            &path,
+            std::fs::read_to_string(&path).unwrap().replace("boot_id = \"", "boot_id = \"x"),
+        )
+        .unwrap();
+    }
+
+    /// Steps these members until the condition holds. Leaders send heartbeats, and no election timer runs.
+    #[track_caller]
+    fn run(&mut self, ids: &[u64], mut is_done: impl FnMut(&mut Self) -> bool) {
+        let since = Instant::now();
+        for round in 1_u64.. {
+            if is_done(self) {
+                break;
+            }
+            assert!(since.elapsed().as_secs() < 60, "no progress with {:?}", self.acks);
+            ids.iter().for_each(|id| self.at(*id).step());
+            if round % 20 == 0 {
+                ids.iter().for_each(|id| self.at(*id).node.ping());
+                std::thread::sleep(Duration::from_millis(1));
+            }
+        }
+    }
+
+    /// Enough steps for anything that needs no retransmission.
+    fn run_briefly(&mut self, ids: &[u64]) {
+        let mut rounds = 0..100;
+        self.run(ids, |_| rounds.next().is_none());
+    }
+
+    /// Runs until these members have applied the leader's log and receive its broadcasts.
+    #[track_caller]
+    fn converge(&mut self, leader: u64, ids: &[u64]) {
+        self.run(ids, |group| {
+            let Member { node, .. } = &group.members[&leader];
+            let matched = node.raft.raft_log.last_index();
+            let has_joined = |id: u64| {
+                node.transport.peer_state(node.members.position(id).unwrap()) == PeerState::Joined { matched }
+                    && group.members[&id].node.transport.following().is_some()
+            };
+            ids.iter()
+                .all(|id| group.members[id].log().applied == matched && (*id == leader || has_joined(*id)))
+        });
+    }
+
+    #[track_caller]
+    fn elect(&mut self, id: u64, ids: &[u64]) {
+        self.at(id).node.campaign().unwrap();
+        self.converge(id, ids);
+    }
+
+    /// Commits an entry at member 1 while no other process runs.
+    fn commit_by_kernels(&mut self, data: impl Into<Vec<u8>>) -> u64 {
+        let index = self.at(1).propose(data);
+        self.run(&[1], |group| {
+            let running: Vec<u64> = group.members.keys().copied().collect();
+            running.iter().all(|id| group.at(1).node.raft.prs().get(*id).unwrap().matched == index)
+        });
+        index
+    }
+
+    fn add_addresses(&mut self) {
+        self.members.values_mut().for_each(|member| member.node.set_members(self.addresses.clone()).unwrap());
+    }
+
+    /// Proposes a change at member 1. Several steps enter a joint configuration, and none leave it.
+    fn propose_change(&mut self, steps: &[(ConfChangeType, u64)]) {
+        let changes = steps.iter().map(|(kind, id)| raft_proto::new_conf_change_single(*id, *kind)).collect();
+        let transition =
+            if steps.len() > 1 { ConfChangeTransition::Explicit } else { ConfChangeTransition::Auto };
+        let change = ConfChangeV2 { changes, transition, ..ConfChangeV2::default() };
+        self.at(1).node.propose_conf_change(Vec::new(), change).unwrap();
+    }
+}
+
+fn new_storage() -> MemStorage {
+    MemStorage::new_with_conf_state((ALL.to_vec(), []))
+}
