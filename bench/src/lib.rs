@@ -5,6 +5,7 @@
 //! | `broadcast` | one `elec_broadcast` and `flush` to 2, 4, 6 peers, until every copy is in its peer's socket |
 //! | `ack_round_trip` | a Prepare to one follower and its ack at the leader |
 //! | `quorum_round` | a Prepare to all followers and the quorum event at the leader, 3, 5, 7 replicas |
+//! | `raft` | a raft-rs proposal until it is committed, over TCP, batched sockets and `electrode-raft` |
 //! | `log` | Prepares into a follower's log and out of it, an op |
 //! | `programs` | what each kernel program costs, by `BPF_PROG_TEST_RUN` and in traffic |
 //!
@@ -14,8 +15,8 @@
 //! elsewhere under overload is the one thing that is missed. For throughput and latency of replicas that run
 //! side by side, interleaved with their baseline, there is `paxos-demo bench`.
 //!
-//! [`peers`] is something else: whole groups of other systems beside ours, for `scripts/bench --peers`. [`omni`] is the
-//! one of them that is built here.
+//! [`peers`] is something else: whole groups of other systems beside ours, for `scripts/bench --peers`. [`omni`] and
+//! [`raft_rs`] are built here.
 //!
 //! [`visits`] is our nodes in a program of one's own beside openraft, for `scripts/bench --visits`. [`transactions`] is SmallBank and
 //! TATP on a service whose reads carry versions, for `scripts/bench --transactions`. [`memcached`] is what reads are
@@ -31,10 +32,12 @@ mod raft;
 mod site;
 
 pub mod frames;
+pub mod harness;
 pub mod memcached;
 pub mod omni;
 pub mod peers;
 pub mod programs;
+pub mod raft_rs;
 pub mod run_stats;
 pub mod transactions;
 pub mod versus;

@@ -1,12 +1,6 @@
 //! A replica over [OmniPaxos](https://docs.rs/omnipaxos), for `scripts/bench --peers`: another library's consensus under
 //! the same clients, the same state machine and the same sockets as our own replica.
 //!
-//! ```text
-//!   clients ──requests──> node (node.rs) ──append──> omnipaxos::OmniPaxos ──messages──> outbox (wire.rs) ──> UDP
-//!           <──replies───      │  <──decided entries──       │  <─────────messages────── inbox  (wire.rs) <──
-//!                              └──> paxos_demo::service::Service
-//! ```
-//!
 //! It is meant to be fast, for a comparison that a slow opponent loses says nothing:
 //!
 //! - It sends and receives with the `udp` backend of our own library: `sendmmsg` and `recvmmsg`, large buffers, what
@@ -32,8 +26,8 @@ mod core;
 mod fast;
 mod node;
 mod op;
-mod wire;
 
-pub use node::{NodeError, run};
+pub use node::run;
 pub use op::Op;
-pub use wire::{Inbox, Outbox, WireError};
+
+const CODEC: bincode::config::Configuration = bincode::config::standard();

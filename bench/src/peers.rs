@@ -7,6 +7,7 @@
 //! | `omnipaxos` | another library's consensus ([`crate::omni`]) over the batched sockets of `udp`, measured by the same code |
 //! | `omnipaxos-ebpf` | the same node on the kernel's fast path |
 //! | `omnipaxos-plain` | the same node over plain UDP: a system call for each datagram, out and in |
+//! | `raft-ebpf` `raft-udp` `raft-tcp` | one raft-rs node ([`crate::raft_rs`]) over `electrode-raft`, batched sockets and TCP |
 //! | `etcd` | the server as Debian packs it, over gRPC (`peers/etcd.rs`, feature `etcd`) |
 //! | `openraft` | a store on that library, with pipelined replication over TCP (`peers/openraft.rs`, feature `openraft`) |
 //!
@@ -53,6 +54,12 @@ pub enum System {
     Etcd,
     /// openraft with pipelined replication over TCP.
     Openraft,
+    /// raft-rs on the kernel's fast path, through electrode-raft.
+    RaftEbpf,
+    /// raft-rs over Electrode's batched sockets.
+    RaftUdp,
+    /// raft-rs over TCP.
+    RaftTcp,
 }
 
 impl System {
@@ -65,6 +72,9 @@ impl System {
             Self::OmnipaxosEbpf => "omnipaxos-ebpf",
             Self::OmnipaxosPlain => "omnipaxos-plain",
             Self::Openraft => "openraft",
+            Self::RaftEbpf => "raft-ebpf",
+            Self::RaftUdp => "raft-udp",
+            Self::RaftTcp => "raft-tcp",
             Self::Etcd => "etcd",
         }
     }
@@ -75,6 +85,9 @@ impl System {
             Self::Ebpf | Self::Udp => "paxos-demo",
             Self::Omnipaxos | Self::OmnipaxosEbpf | Self::OmnipaxosPlain => "omnipaxos_node",
             Self::Openraft => "openraft_node",
+            Self::RaftEbpf => "raft_node",
+            Self::RaftUdp => "raft_udp_node",
+            Self::RaftTcp => "raft_tcp_node",
             Self::Etcd => "etcd",
         }
     }
@@ -83,9 +96,7 @@ impl System {
     fn batch(self, asked: Batch) -> Batch {
         match self {
             Self::Ebpf | Self::Udp => asked,
-            Self::Omnipaxos | Self::OmnipaxosEbpf | Self::OmnipaxosPlain | Self::Etcd | Self::Openraft => {
-                Batch(Batching::Auto)
-            }
+            _ => Batch(Batching::Auto),
         }
     }
 
@@ -93,8 +104,8 @@ impl System {
     pub fn run_spec(self, shape: &Shape, repeat: usize, program: PathBuf) -> RunSpec {
         RunSpec {
             backend: match self {
-                Self::Ebpf | Self::OmnipaxosEbpf => BackendChoice::Ebpf,
-                Self::Udp | Self::Omnipaxos => BackendChoice::Udp,
+                Self::Ebpf | Self::OmnipaxosEbpf | Self::RaftEbpf => BackendChoice::Ebpf,
+                Self::Udp | Self::Omnipaxos | Self::RaftUdp | Self::RaftTcp => BackendChoice::Udp,
                 Self::OmnipaxosPlain => BackendChoice::UdpSendto,
                 Self::Etcd | Self::Openraft => BackendChoice::Auto,
             },
@@ -226,6 +237,10 @@ pub fn note(system: System) -> Option<&'static str> {
             "omnipaxos-plain: the same node over plain UDP, a system call for each datagram that is sent or received; \
              messages share datagrams as in `omnipaxos`.",
         ),
+        System::RaftEbpf => Some(
+            "raft-ebpf: followers acknowledge after their sync with durability `disk`, and otherwise in the kernel.",
+        ),
+        System::RaftUdp | System::RaftTcp => None,
         System::Openraft => Some(
             "openraft: pipelined replication over TCP, and lease reads. With durability `disk` it syncs its log with \
              group commit; otherwise the log is in memory. It writes no snapshots to disk and does not deduplicate requests.",

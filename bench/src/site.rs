@@ -76,12 +76,14 @@ impl Site {
 
     /// Opens an endpoint on its member's host.
     pub fn open(&self, config: EndpointConfig) -> Result<Endpoint, Box<dyn std::error::Error>> {
+        Ok(self.on_host(config.me.index(), || Endpoint::open(config))?)
+    }
+
+    /// Runs `work` in the network namespace of a host.
+    pub fn on_host<T: Send>(&self, host: usize, work: impl FnOnce() -> T + Send) -> T {
         match &self.fabric {
-            Some(fabric) => {
-                let host = fabric.host(config.me.index());
-                Ok(host.netns().run(|| Endpoint::open(config))??)
-            }
-            None => Ok(Endpoint::open(config)?),
+            Some(fabric) => fabric.host(host).netns().run(work).expect("this process has made the namespace"),
+            None => work(),
         }
     }
 }

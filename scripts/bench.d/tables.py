@@ -145,9 +145,17 @@ def failover(series: Series) -> Rows:
 
 def omnipaxos(series: Series) -> Rows:
     yield ["clients", "OmniPaxos, requests/s", "Electrode / OmniPaxos", "offloaded / OmniPaxos"]
-    for setting, runs in series.runs("omnipaxos").group_by("clients"):
+    for setting, runs in series.runs("adapters-omnipaxos").group_by("clients"):
         baseline = runs.where(system="omnipaxos")
         yield [*setting, median(baseline), *(ratio(runs.where(system=name), baseline) for name in ("ebpf", "omnipaxos-ebpf"))]
+
+
+def raft_rs(series: Series) -> Rows:
+    yield ["acks", "clients", "batched UDP", "TCP", f"`electrode-raft` at `{series.commit}`", "ratio to UDP", "ratio to TCP"]
+    for step, acks in [("adapters-raft", "kernel"), ("adapters-raft-disk", "after sync")]:
+        for setting, runs in series.runs(step).group_by("clients"):
+            udp, tcp, offloaded = (runs.where(system=f"raft-{name}") for name in ("udp", "tcp", "ebpf"))
+            yield [acks, *setting, *map(median, (udp, tcp, offloaded)), ratio(offloaded, udp), ratio(offloaded, tcp)]
 
 
 def etcd(series: Series) -> Rows:
@@ -179,7 +187,8 @@ TABLES: dict[str, tuple[Callable[[Series], Rows] | None, list[str]]] = {
     "disk": (disk, ["disk"]),
     "reads": (reads, ["reads"]),
     "failover": (failover, ["failover", "transfer"]),
-    "omnipaxos": (omnipaxos, ["omnipaxos"]),
+    "adapters-raft": (raft_rs, ["adapters-raft", "adapters-raft-disk"]),
+    "adapters-omnipaxos": (omnipaxos, ["adapters-omnipaxos"]),
     "etcd": (etcd, ["etcd"]),
     "redis": (redis, ["redis"]),
     "links-matrix": (matrix.links, matrix.LINK_STEPS),

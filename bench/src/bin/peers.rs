@@ -17,8 +17,8 @@ use paxos_demo::report::{Batch, jumbo};
 use paxos_demo::stop::Stop;
 use paxos_demo::store::VALUE_BYTES_MAX;
 
-/// The OmniPaxos harness does not fragment commands.
-const OMNIPAXOS_VALUE_BYTES_MAX: u32 = 1024;
+/// The harness of OmniPaxos and raft-rs does not fragment commands.
+const HARNESS_VALUE_BYTES_MAX: u32 = 1024;
 
 /// Compare Electrode with other systems in interleaved runs, with the same namespaces and closed-loop clients.
 #[derive(Debug, Parser)]
@@ -41,7 +41,7 @@ struct Args {
         long,
         value_enum,
         value_delimiter = ',',
-        default_value = "ebpf,udp,omnipaxos,omnipaxos-ebpf,omnipaxos-plain,etcd,openraft"
+        default_value = "ebpf,udp,omnipaxos,omnipaxos-ebpf,omnipaxos-plain,etcd,openraft,raft-ebpf,raft-udp,raft-tcp"
     )]
     systems: Vec<System>,
     /// Requests per Prepare in Electrode: 1 or auto. The other systems use their own batching.
@@ -50,7 +50,7 @@ struct Args {
     /// Value size in bytes, up to 1 MiB.
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(..=VALUE_BYTES_MAX as i64))]
     payload_bytes: u32,
-    /// Durability of Electrode. With `disk`, etcd and openraft sync their logs to the same disk, in $TMPDIR.
+    /// Durability of Electrode and raft-rs. With `disk`, etcd and openraft sync their logs to the same disk, in $TMPDIR.
     #[arg(long, value_enum, default_value_t)]
     durability: Durability,
     /// Percentage of requests that are reads [default: one in eight].
@@ -175,8 +175,12 @@ fn compare(args: &Args) -> Result<u8, Error> {
 /// Why a system cannot run with these options.
 fn unsupported(system: System, args: &Args) -> Option<String> {
     let is_omnipaxos = system.program() == System::Omnipaxos.program();
-    (is_omnipaxos && (args.durability != Durability::Memory || args.payload_bytes > OMNIPAXOS_VALUE_BYTES_MAX))
-        .then(|| format!("its harness needs durability `memory` and values of at most {OMNIPAXOS_VALUE_BYTES_MAX} bytes"))
+    let is_raft_rs = matches!(system, System::RaftEbpf | System::RaftUdp | System::RaftTcp);
+    if is_omnipaxos && args.durability != Durability::Memory {
+        return Some("its harness needs durability `memory`".into());
+    }
+    ((is_omnipaxos || is_raft_rs) && args.payload_bytes > HARNESS_VALUE_BYTES_MAX)
+        .then(|| format!("its harness needs values of at most {HARNESS_VALUE_BYTES_MAX} bytes"))
 }
 
 /// A program that was built beside this one.

@@ -2,9 +2,12 @@
 
 #[path = "../../../paxos-demo/tests/common/privileged.rs"]
 mod privileged;
+#[path = "../../../paxos-demo/tests/cluster/faults/recorder.rs"]
+mod recorder;
 
 mod omnipaxos;
 #[cfg(feature = "openraft")]
 mod openraft;
+mod raft_rs;
 mod transactions;
 mod visits;

@@ -26,7 +26,7 @@ use paxos_demo::linearize::number::{Answer, NumberOperation, Request};
 use paxos_demo::linearize::{BUDGET, check_keys};
 
 use self::nemesis::{Nemesis, Trouble};
-use self::recorder::{History, Recorder, decode, encode, key_name};
+use self::recorder::{History, Recorder, read_all};
 use self::site::Site;
 use crate::common::signal;
 
@@ -109,7 +109,7 @@ fn judge(mut site: Site, recorder: Recorder) {
     }
     let mut history = recorder.finish();
     site.await_agreement();
-    read_all(&site, &mut history);
+    read_all(&site.cluster, &mut history);
     site.await_agreement();
     let operations: usize = history.keys.values().map(Vec::len).sum();
     println!(
@@ -126,25 +126,6 @@ fn judge(mut site: Site, recorder: Recorder) {
     let histories = history.keys.iter().map(|(key, operations)| (*key, operations.as_slice()));
     if let Err(failure) = check_keys(histories, BUDGET) {
         panic!("{failure}");
-    }
-}
-
-/// Reads everything once more: what was written once must be there, the rest becomes the history's end.
-fn read_all(site: &Site, history: &mut History) {
-    let mut client = site.cluster.client().unwrap();
-    let mut get = |name: &str| decode(&client.request(&encode(name.as_bytes(), Request::Get)).unwrap());
-    for (name, number) in &history.kept {
-        assert_eq!(get(name), Answer::Number(*number), "{name} was answered and is gone");
-    }
-    let last = history.keys.values().flatten().filter_map(|o| o.answered).map(|(at, _)| at).max();
-    let end = last.unwrap_or(0) + 1;
-    for (key, operations) in &mut history.keys {
-        let answer = get(&key_name(*key));
-        operations.push(NumberOperation {
-            called: end,
-            request: Request::Get,
-            answered: Some((end, answer)),
-        });
     }
 }
 

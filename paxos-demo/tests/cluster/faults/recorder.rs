@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 use electrode::abi::HEADER_BYTES;
 use electrode_replica::client::rows::Rows;
 use electrode_replica::wire::message::{ClientReply, Packet};
+use paxos_demo::cluster::Cluster;
 use paxos_demo::linearize::number::{Answer, NumberOperation, Request};
 use paxos_demo::session::{Group, RequestError, Session, Step};
 use paxos_demo::state_machine::{Command, Outcome};
@@ -356,5 +357,24 @@ pub fn decode(result: &[u8]) -> Answer {
             std::str::from_utf8(value).unwrap().parse().expect("numbers are all that is written"),
         ),
         other => panic!("{other:?} is no answer to any of these requests"),
+    }
+}
+
+/// Reads everything once more: what was written once must be there, the rest becomes the history's end.
+pub fn read_all(cluster: &Cluster, history: &mut History) {
+    let mut client = cluster.client().unwrap();
+    let mut get = |name: &str| decode(&client.request(&encode(name.as_bytes(), Request::Get)).unwrap());
+    for (name, number) in &history.kept {
+        assert_eq!(get(name), Answer::Number(*number), "{name} was answered and is gone");
+    }
+    let last = history.keys.values().flatten().filter_map(|o| o.answered).map(|(at, _)| at).max();
+    let end = last.unwrap_or(0) + 1;
+    for (key, operations) in &mut history.keys {
+        let answer = get(&key_name(*key));
+        operations.push(NumberOperation {
+            called: end,
+            request: Request::Get,
+            answered: Some((end, answer)),
+        });
     }
 }

@@ -1,0 +1,78 @@
+//! From a raft-rs proposal to its commit, with five members and their logs in memory.
+//!
+//! All followers' work is in the figure. With kernel acks they take a step every 64 rounds, and otherwise in every round.
+
+use std::time::{Duration, Instant};
+
+use bench::raft_rs::{Member, Network};
+use bench::{Comparison, Effort, Site};
+use bytes::Bytes;
+use criterion::{Criterion, criterion_group, criterion_main};
+use electrode::config::{Backend, EndpointConfig, UdpSend};
+use electrode::types::ReplicaId;
+use paxos_demo::config::Durability;
+use raft::StateRole;
+
+const MEMBERS: u8 = 5;
+const SOCKETS: Backend = Backend::Udp(UdpSend::Mmsg);
+
+fn step(members: &mut [Member]) {
+    members.iter_mut().for_each(|member| member.step(Duration::ZERO).unwrap());
+}
+
+fn step_until(members: &mut [Member], is_done: impl Fn(&Member) -> bool) {
+    let since = Instant::now();
+    step(&mut members[..1]);
+    while !is_done(&members[0]) {
+        assert!(since.elapsed().as_secs() < 30, "the group makes no progress");
+        step(&mut members[1..]);
+        step(&mut members[..1]);
+    }
+}
+
+fn rounds(members: &mut [Member], entries: u64, count: u64) -> Duration {
+    let since = Instant::now();
+    for round in 1..=count {
+        let index = members[0].raft().raft_log.last_index() + entries;
+        (0..entries).for_each(|_| members[0].propose(Bytes::from_static(&[0; 64])));
+        step_until(members, |leader| leader.raft().raft_log.applied == index);
+        if round % 64 == 0 || round == count {
+            step(&mut members[1..]);
+        }
+    }
+    since.elapsed()
+}
+
+fn raft(criterion: &mut Criterion) {
+    let site = Site::new(MEMBERS.into());
+    let ways = [
+        ("tcp", Network::Tcp, SOCKETS),
+        ("udp", Network::Udp, SOCKETS),
+        ("ebpf", Network::Electrode, Backend::Ebpf),
+    ];
+    for entries in [1, 16] {
+        let mut comparison = Comparison::new(criterion, format!("raft/{entries}_entries"), Effort::Normal);
+        for (name, network, backend) in ways.into_iter().filter(|way| site.backends().contains(&way.2)) {
+            let (dir, addresses) = (tempfile::tempdir().unwrap(), site.members());
+            let open = |id: u8| {
+                let endpoint =
+                    EndpointConfig { backend, ..EndpointConfig::new(addresses.clone(), ReplicaId(id)) };
+                let dir = dir.path().join(id.to_string());
+                site.on_host(id.into(), || {
+                    Member::open(network, endpoint, Durability::Memory, &dir, None).unwrap()
+                })
+            };
+            let mut members: Vec<Member> = std::thread::scope(|scope| {
+                let threads: Vec<_> = (0..MEMBERS).map(|id| scope.spawn(move || open(id))).collect();
+                threads.into_iter().map(|thread| thread.join().unwrap()).collect()
+            });
+            step_until(&mut members, |first| first.raft().state == StateRole::Leader);
+            rounds(&mut members, entries, 16);
+            comparison.way(name, |count| rounds(&mut members, entries, count));
+        }
+        comparison.finish();
+    }
+}
+
+criterion_group!(benches, raft);
+criterion_main!(benches);

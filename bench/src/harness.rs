@@ -1,0 +1,93 @@
+//! What the nodes over OmniPaxos and raft-rs share: the command line, client protocol and store of `paxos-demo replica`.
+//! The same code thus starts, loads and checks them all.
+
+mod frontend;
+
+use std::error::Error;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use clap::Parser;
+use electrode::config::{Backend, EndpointConfig, UdpSend};
+use electrode::types::ReplicaId;
+use paxos_demo::cli::{BackendChoice, Cli, Command, EXIT_USAGE, ReplicaArgs};
+use paxos_demo::config::ClusterConfig;
+
+pub(crate) use self::frontend::{Frontend, Progress};
+
+/// The result of a node's operations.
+pub type Result<T> = std::result::Result<T, Box<dyn Error>>;
+
+/// The settings of a node's process.
+pub struct Process {
+    pub(crate) cluster: ClusterConfig,
+    pub(crate) endpoint: EndpointConfig,
+    pub(crate) dir: PathBuf,
+    pub(crate) pin_dir: Option<PathBuf>,
+    stop: Arc<AtomicBool>,
+}
+
+impl Process {
+    /// Enters the network namespace and handles SIGTERM and SIGINT.
+    fn start(args: &ReplicaArgs, backend: Backend) -> Result<Self> {
+        let cluster = ClusterConfig::load(&args.config)?;
+        let stop = Arc::new(AtomicBool::new(false));
+        for signal in [signal_hook::consts::SIGTERM, signal_hook::consts::SIGINT] {
+            signal_hook::flag::register(signal, Arc::clone(&stop))?;
+        }
+        args.netns.as_deref().map(electrode::fabric::netns::enter_path).transpose()?;
+        let endpoint = EndpointConfig {
+            group: cluster.group,
+            config_hash: cluster.config_hash(),
+            interface: args.interface.clone(),
+            backend,
+            payload_bytes_max: Some(cluster.prepare_bytes_max() as usize),
+            busy_poll: Duration::from_micros(cluster.timeouts.busy_poll_us),
+            ..EndpointConfig::new(cluster.replicas.clone(), ReplicaId(args.id))
+        };
+        let dir = args.data_dir.clone().ok_or("--data-dir is required")?;
+        Ok(Self { cluster, endpoint, dir, pin_dir: args.kernel_logs.clone(), stop })
+    }
+
+    pub(crate) fn is_running(&self) -> bool {
+        !self.stop.load(Ordering::Relaxed)
+    }
+}
+
+/// The `main` of a node.
+pub fn main(run: impl FnOnce(Process) -> Result<()>) -> ExitCode {
+    let refuse = |reason: &str| {
+        eprintln!("error: {reason}");
+        ExitCode::from(EXIT_USAGE)
+    };
+    let Command::Replica(args) = Cli::parse().command else {
+        return refuse("this program supports only the `replica` command");
+    };
+    let backend = match args.backend {
+        BackendChoice::Auto | BackendChoice::Udp => Backend::Udp(UdpSend::Mmsg),
+        BackendChoice::UdpSendto => Backend::Udp(UdpSend::Sendto),
+        BackendChoice::Ebpf => Backend::Ebpf,
+        BackendChoice::UdpMulticast => {
+            return refuse(
+                "this node cannot run over udp-multicast; try --backend ebpf, --backend udp or --backend udp-sendto",
+            );
+        }
+    };
+    crate::exit(Process::start(&args, backend).and_then(run).map(|()| 0))
+}
+
+/// Both libraries number their members from 1.
+pub(crate) fn member_of(id: u64) -> Option<ReplicaId> {
+    id.checked_sub(1).and_then(|index| u8::try_from(index).ok()).map(ReplicaId)
+}
+
+/// Sends a library's message over the sockets, without acks. A large message takes the reliable stream, and later ones queue behind it.
+pub(crate) fn send_in_order(transport: &mut electrode::transport::Transport, to: ReplicaId, message: &[u8]) {
+    match transport.queued_bytes(to) {
+        0 => transport.send_unreliable(to, message),
+        _ => transport.send(to, message),
+    };
+}

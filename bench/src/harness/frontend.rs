@@ -1,0 +1,242 @@
+//! Serves clients from the store: deduplicates their writes, orders their reads and builds the replies.
+
+use std::collections::VecDeque;
+use std::net::SocketAddr;
+use std::ops::Range;
+
+use bytes::Bytes;
+use electrode::Endpoint;
+use electrode::types::{OpNumber, ReplicaId, View};
+use paxos_demo::batch::BatchEntry;
+use paxos_demo::client_table::Lookup;
+use paxos_demo::in_flight::{InFlight, InFlightLookup};
+use paxos_demo::message::{ClientReply, ClientRequest, Packet, ReplyStatus, part_bytes_max};
+use paxos_demo::node::{Node, NodeStatus};
+use paxos_demo::replica::CLIENT_SESSIONS_MAX;
+use paxos_demo::service::Service;
+use paxos_demo::session::READ;
+use paxos_demo::state_machine::{Command, fitting};
+use paxos_demo::status::{Counters, RoleName, Status};
+
+use super::Result;
+
+/// The consensus library's role and log.
+#[derive(Copy, Clone, Default)]
+pub struct Progress {
+    pub view: u64,
+    pub leader: Option<ReplicaId>,
+    pub first: u64,
+    pub last: u64,
+    pub commit: u64,
+}
+
+/// A read takes no entry. It waits for the first one that was proposed after it arrived.
+struct Read {
+    index: u64,
+    to: SocketAddr,
+    id: (u64, u64),
+    command: Bytes,
+}
+
+#[derive(Default)]
+struct Replies {
+    bytes: Vec<u8>,
+    each: Vec<(SocketAddr, Range<usize>)>,
+}
+
+impl Replies {
+    fn push(&mut self, to: SocketAddr, write: impl FnOnce(&mut Vec<u8>)) {
+        let start = self.bytes.len();
+        write(&mut self.bytes);
+        self.each.push((to, start..self.bytes.len()));
+    }
+}
+
+pub struct Frontend {
+    me: ReplicaId,
+    datagram_bytes_max: usize,
+    progress: Progress,
+    service: Service,
+    applied: u64,
+    in_flight: InFlight,
+    reads: VecDeque<Read>,
+    replies: Replies,
+    /// The address, nonce and length of each status request.
+    status_requests: Vec<(SocketAddr, u64, usize)>,
+}
+
+impl Frontend {
+    pub fn new(me: ReplicaId, datagram_bytes_max: usize) -> Self {
+        let (progress, applied, in_flight, reads, replies, status_requests) = Default::default();
+        let service = Service::new(CLIENT_SESSIONS_MAX);
+        Self {
+            me,
+            datagram_bytes_max,
+            progress,
+            service,
+            applied,
+            in_flight,
+            reads,
+            replies,
+            status_requests,
+        }
+    }
+
+    pub fn applied(&self) -> u64 {
+        self.applied
+    }
+
+    pub fn is_leader(&self) -> bool {
+        self.progress.leader == Some(self.me)
+    }
+
+    /// Call this before entries are applied, and after they are proposed. The clients of a deposed leader retry.
+    pub fn set_progress(&mut self, progress: Progress) {
+        if (progress.view, progress.leader) != (self.progress.view, self.progress.leader) {
+            (self.in_flight, self.reads) = Default::default();
+        }
+        self.progress = progress;
+    }
+
+    /// Returns a write that the caller must propose.
+    pub fn on_datagram<'a>(&mut self, from: SocketAddr, payload: &'a [u8]) -> Option<ClientRequest<'a>> {
+        match Packet::parse(payload) {
+            Ok(Packet::Request(request)) => match self.admit(from, &request) {
+                Ok(is_new) => return is_new.then_some(request),
+                Err((status, result)) => {
+                    let reply = ok_reply(
+                        self.progress.leader.unwrap_or(self.me),
+                        (request.client, request.request),
+                        &result,
+                    );
+                    self.replies.push(from, |out| {
+                        ClientReply { status, attempt: request.attempt, ..reply }.encode(out)
+                    });
+                }
+            },
+            Ok(Packet::StatusRequest { nonce, bytes }) => self.status_requests.push((from, nonce, bytes)),
+            _ => {}
+        }
+        None
+    }
+
+    /// Returns whether the request is a new write, or else the reply that it gets at once.
+    fn admit(
+        &mut self,
+        from: SocketAddr,
+        request: &ClientRequest<'_>,
+    ) -> std::result::Result<bool, (ReplyStatus, Vec<u8>)> {
+        let ClientRequest { client, request: number, command, .. } = *request;
+        match Command::parse(command) {
+            _ if !self.is_leader() => return Err((ReplyStatus::NotLeader, Vec::new())),
+            Ok(parsed) if client != 0 && parsed.is_read() => {
+                let command = Bytes::copy_from_slice(command);
+                self.reads.push_back(Read {
+                    index: self.progress.last + 1,
+                    to: from,
+                    id: (client, number),
+                    command,
+                });
+                return Ok(false);
+            }
+            Ok(_) if client != 0 && number != 0 && number & READ == 0 => {}
+            _ => return Err((ReplyStatus::BadRequest, Vec::new())),
+        }
+        match self.in_flight.lookup(client, number, from) {
+            InFlightLookup::Newer => {}
+            InFlightLookup::Duplicate | InFlightLookup::Stale => return Ok(false),
+            InFlightLookup::Absent => match self.service.lookup(client, number) {
+                // A new leader may not have applied the session's first write yet, and the benchmarks evict no session.
+                Lookup::New | Lookup::Unknown => {}
+                Lookup::Stale => return Ok(false),
+                Lookup::Cached(result) => return Err((ReplyStatus::Ok, result.to_vec())),
+            },
+        }
+        self.in_flight.insert(client, number, from);
+        Ok(true)
+    }
+
+    /// Whether a read waits for an entry beyond `last`, so that the caller must propose an empty one.
+    pub fn needs_entry(&self, last: u64) -> bool {
+        self.reads.back().is_some_and(|read| read.index > last)
+    }
+
+    /// Applies the next entry, and answers the reads that waited for it. Client 0 marks an empty entry.
+    pub fn apply(&mut self, client: u64, request: u64, command: &[u8]) {
+        self.applied += 1;
+        let result =
+            self.service.apply(OpNumber(self.applied), 0, BatchEntry::whole(client, request, command));
+        if let Some((result, to)) = result.zip(self.in_flight.complete(client, request)) {
+            self.replies.push(to, |out| ok_reply(self.me, (client, request), result).encode(out));
+        }
+        let due = self.reads.partition_point(|read| read.index <= self.applied);
+        for read in self.reads.drain(..due) {
+            let mut result = Vec::new();
+            self.service.read(&read.command, &mut result);
+            let result = fitting(&result, part_bytes_max(self.datagram_bytes_max));
+            self.replies.push(read.to, |out| ok_reply(self.me, read.id, result).encode(out));
+        }
+    }
+
+    pub fn snapshot(&self) -> Bytes {
+        self.service.snapshot(OpNumber(self.applied)).encode()
+    }
+
+    pub fn restore(&mut self, snapshot: &[u8]) -> Result<()> {
+        (self.service, OpNumber(self.applied)) = Service::restore(snapshot, CLIENT_SESSIONS_MAX)?;
+        Ok(())
+    }
+
+    pub fn answer_status_requests(&mut self, endpoint: &Endpoint) -> Result<()> {
+        while let Some((to, nonce, bytes_max)) = self.status_requests.pop() {
+            let status =
+                NodeStatus { replica: self.status(), node: Node { incarnation: 1, ..Node::of(endpoint)? } };
+            if let Some(reply) = status.into_reply(nonce, bytes_max.min(self.datagram_bytes_max)) {
+                self.replies.push(to, |out| out.extend(reply));
+            }
+        }
+        Ok(())
+    }
+
+    pub fn send_replies(&mut self, mut send: impl FnMut(SocketAddr, &[u8]) -> Result<()>) -> Result<()> {
+        let Replies { bytes, each } = &mut self.replies;
+        each.drain(..).try_for_each(|(to, reply)| send(to, &bytes[reply]))?;
+        bytes.clear();
+        Ok(())
+    }
+
+    fn status(&self) -> Status {
+        let Progress { view, leader, first, last, commit } = self.progress;
+        Status {
+            diverged: None,
+            id: self.me,
+            view: View(view),
+            last_normal_view: View(view),
+            role: match leader {
+                Some(_) if self.is_leader() => RoleName::Leader,
+                Some(_) => RoleName::Follower,
+                None => RoleName::Forming,
+            },
+            leader: leader.unwrap_or(self.me),
+            last_op: OpNumber(last),
+            commit: OpNumber(commit),
+            applied: OpNumber(self.applied),
+            digest: self.service.digest(),
+            log_first_op: OpNumber(first),
+            log_bytes: 0,
+            keys: self.service.keys() as u64,
+            state_bytes: 0,
+            state_bytes_max: None,
+            refused_writes: 0,
+            voters: None,
+            transfer: None,
+            observes: false,
+            client_sessions: self.service.client_sessions() as u64,
+            counters: Counters::default(),
+        }
+    }
+}
+
+fn ok_reply(leader: ReplicaId, (client, request): (u64, u64), result: &[u8]) -> ClientReply<'_> {
+    ClientReply { status: ReplyStatus::Ok, leader, view: View(0), client, request, attempt: 0, result }
+}

@@ -1,0 +1,174 @@
+//! Processes that run raft-rs: the benchmark's three networks, and `electrode-raft` under faults.
+
+use std::time::{Duration, Instant};
+
+use bench::peers::{Shape, System};
+use electrode::fabric::LinkFaults;
+use electrode_testkit::by_tier;
+use paxos_demo::bench::progress::Progress;
+use paxos_demo::bench::run;
+use paxos_demo::cli::BackendChoice;
+use paxos_demo::cluster::{Cluster, Spec};
+use paxos_demo::config::Durability;
+use paxos_demo::linearize::{BUDGET, check_keys};
+use paxos_demo::node::NodeStatus;
+use paxos_demo::status::RoleName;
+use paxos_demo::stop::Stop;
+use rustix::process::{Pid, Signal, kill_process};
+
+use crate::privileged::privileged;
+use crate::recorder::{Recorder, read_all};
+
+const NODE: &str = env!("CARGO_BIN_EXE_raft_node");
+const TIMEOUT: Duration = Duration::from_secs(90);
+
+fn start(members: usize, backend: BackendChoice, durability: Durability) -> Cluster {
+    let spec = Spec { backend, durability, program: NODE.into(), ..Spec::new(members).unwrap() };
+    Cluster::start(spec, &Stop::default()).unwrap_or_else(|error| panic!("{error}"))
+}
+
+fn statuses(cluster: &Cluster) -> Vec<NodeStatus> {
+    cluster.statuses(Duration::from_millis(200)).unwrap().into_iter().flatten().collect()
+}
+
+#[track_caller]
+fn eventually<T>(cluster: &mut Cluster, mut attempt: impl FnMut(&Cluster) -> Option<T>) -> T {
+    let since = Instant::now();
+    loop {
+        cluster.check_alive().unwrap_or_else(|error| panic!("{error}"));
+        if let Some(result) = attempt(cluster) {
+            return result;
+        }
+        assert!(since.elapsed() < TIMEOUT, "{:?}", statuses(cluster));
+        std::thread::sleep(Duration::from_millis(5));
+    }
+}
+
+fn leader(cluster: &mut Cluster) -> usize {
+    eventually(cluster, |cluster| {
+        let leaders = statuses(cluster).into_iter().filter(|status| status.replica.role == RoleName::Leader);
+        Some(leaders.max_by_key(|status| status.replica.view)?.replica.id.index())
+    })
+}
+
+fn signal(cluster: &Cluster, id: usize, signal: Signal) {
+    kill_process(Pid::from_raw(cluster.pid(id).unwrap() as i32).unwrap(), signal).unwrap();
+}
+
+#[test]
+fn each_network_answers_correctly_and_converges() {
+    if !privileged("each_network_answers_correctly_and_converges") {
+        return;
+    }
+    let shape = Shape { replicas: 3, clients: 32, seconds: 0.3, ..Shape::default() };
+    for system in [System::RaftEbpf, System::RaftUdp, System::RaftTcp] {
+        let spec = system.run_spec(&shape, 0, std::path::Path::new(NODE).with_file_name(system.program()));
+        let measured = run::measure(&spec, &Stop::default(), &mut Progress::new(1)).unwrap();
+        assert_eq!((measured.problems, measured.run.errors), (Vec::new(), 0), "{system:?}");
+        assert!(measured.checked > 200, "{system:?}: {}", measured.checked);
+    }
+}
+
+/// X4: the followers' processes never see the write, and the leader never returns.
+#[test]
+fn a_write_survives_kill_9_between_ack_and_drain() {
+    if !privileged("a_write_survives_kill_9_between_ack_and_drain") {
+        return;
+    }
+    let mut cluster = start(3, BackendChoice::Ebpf, Durability::Process);
+    let group = cluster.group().with_timeout(TIMEOUT);
+    let mut client = paxos_demo::client::Client::over(cluster.client_socket().unwrap(), group);
+    eventually(&mut cluster, |cluster| {
+        client.put(b"key", b"old").unwrap();
+        (statuses(cluster).iter().filter(|status| status.node.verdicts.contains_key("tx_ack")).count() >= 2)
+            .then_some(())
+    });
+    let leader = leader(&mut cluster);
+    let followers = [1, 2].map(|offset| (leader + offset) % 3);
+    followers.iter().for_each(|id| signal(&cluster, *id, Signal::STOP));
+    client.put(b"key", b"new").unwrap();
+    (0..3).for_each(|id| cluster.kill(id).unwrap());
+    followers.iter().for_each(|id| cluster.restart(*id).unwrap());
+    assert_eq!(client.get(b"key").unwrap().as_deref(), Some(&b"new"[..]));
+}
+
+/// Each fault lasts for a number of responses, on a network that loses, duplicates and reorders packets.
+fn stays_linearizable(backend: BackendChoice, durability: Durability) {
+    const MEMBERS: usize = 5;
+    if !privileged("raft_rs::stays_linearizable") {
+        return;
+    }
+    let (rounds, responses, operations_min) = by_tier((5, 500, 4000), (20, 5500, 200_000));
+    let mut cluster = start(MEMBERS, backend, durability);
+    let faults = cluster.fabric().unwrap().faults().unwrap();
+    let noise = LinkFaults { loss: 0.01, duplication: 0.01, delay: 0.01, ..LinkFaults::default() };
+    faults.set_all(&noise).unwrap();
+    let recorder =
+        Recorder::start(cluster.client_socket().unwrap(), &cluster.group(), 0, 32, Duration::ZERO, 49);
+    let serve = |cluster: &mut Cluster| {
+        let until = recorder.answered() + responses;
+        eventually(cluster, |_| (recorder.answered() >= until).then_some(()));
+    };
+    for round in 0..rounds {
+        serve(&mut cluster);
+        let leader = leader(&mut cluster);
+        let members: Vec<usize> = (leader..leader + MEMBERS).map(|id| id % MEMBERS).collect();
+        let (minority, majority) = members.split_at(2);
+        match round % 5 {
+            0 | 1 => {
+                // If all die, the next leader has some entries only from its journal and pinned log.
+                let others = if round % 5 == 0 { &[] } else { majority };
+                others.iter().chain(minority).for_each(|id| cluster.kill(*id).unwrap());
+                others.iter().for_each(|id| cluster.restart(*id).unwrap());
+                serve(&mut cluster);
+                minority.iter().for_each(|id| cluster.restart(*id).unwrap());
+            }
+            2 | 3 => {
+                for (&inside, &outside) in minority.iter().flat_map(|a| majority.iter().map(move |b| (a, b)))
+                {
+                    faults.cut(outside, inside).unwrap();
+                    if round % 5 == 2 {
+                        faults.cut(inside, outside).unwrap();
+                    }
+                }
+                serve(&mut cluster);
+                faults.set_all(&noise).unwrap();
+            }
+            _ => {
+                minority.iter().for_each(|id| signal(&cluster, *id, Signal::STOP));
+                serve(&mut cluster);
+                minority.iter().for_each(|id| signal(&cluster, *id, Signal::CONT));
+            }
+        }
+    }
+    faults.heal().unwrap();
+    let mut history = recorder.finish();
+    read_all(&cluster, &mut history);
+    let keys = history.keys.iter().map(|(key, operations)| (*key, operations.as_slice()));
+    let operations = check_keys(keys, BUDGET).unwrap_or_else(|failure| panic!("{failure}"));
+    println!("{operations} operations are linearizable");
+    assert!(operations >= operations_min);
+    let all = eventually(&mut cluster, |cluster| {
+        Some(statuses(cluster)).filter(|all| {
+            all.iter().filter(|one| one.replica.digest == all[0].replica.digest).count() == MEMBERS
+        })
+    });
+    let logged_by_kernel =
+        all.iter().filter_map(|status| status.node.endpoint.get("logged_by_kernel")).sum::<u64>();
+    assert_eq!(logged_by_kernel > 0, backend == BackendChoice::Ebpf);
+}
+
+#[test]
+fn kernel_acks_stay_linearizable_under_faults() {
+    stays_linearizable(BackendChoice::Ebpf, Durability::Process);
+}
+
+#[test]
+fn synced_acks_stay_linearizable_under_faults() {
+    stays_linearizable(BackendChoice::Ebpf, Durability::Disk);
+}
+
+#[test]
+fn udp_stays_linearizable_under_faults() {
+    stays_linearizable(BackendChoice::Udp, Durability::Process);
+}
