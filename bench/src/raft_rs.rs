@@ -30,7 +30,7 @@ use crate::harness::{Frontend, Process, Progress, Result, member_of};
 const TICK: Duration = Duration::from_millis(50);
 /// What protobuf adds to an entry's data, and to a message's entries, at most.
 const ENTRY_OVERHEAD_BYTES: usize = 16;
-const MESSAGE_OVERHEAD_BYTES: usize = 48;
+const MESSAGE_OVERHEAD_BYTES: usize = 64;
 
 /// How the members talk to each other. Clients always use UDP.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]

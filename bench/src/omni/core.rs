@@ -20,7 +20,7 @@ use super::{CODEC, Op};
 use crate::harness::{Frontend, Progress, Result, member_of, send_in_order};
 
 /// Room that a message takes beside its entries: names, ballot, numbers and the length of the list.
-const MESSAGE_OVERHEAD_BYTES: usize = 64;
+const MESSAGE_OVERHEAD_BYTES: usize = 80;
 /// The log is trimmed whenever it has grown by so many entries.
 const TRIM_ENTRIES: usize = 1024;
 /// Entries that a follower applies between two looks at the clock.

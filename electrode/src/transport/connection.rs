@@ -3,11 +3,14 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::in_flight::{InFlight, PACKETS_MAX};
-use super::wire::{self, ACK, DATA, DATA_HEADER_BYTES, FRAME_HEADER_BYTES, PREFIX_BYTES, UNRELIABLE};
+use super::wire::{
+    self, ACK, DATA, DATA_HEADER_BYTES, FRAME_HEADER_BYTES, Identity, PREFIX_BYTES, UNRELIABLE,
+};
 
 pub(super) struct Connection {
-    /// 0 until the peer is heard. It answers a datagram for the wrong incarnation with an ack.
-    incarnation: u32,
+    id: u64,
+    /// Unknown until the peer is heard. It answers a datagram for the wrong identity with an ack.
+    peer: Identity,
     payload_bytes: usize,
     /// The datagrams to send.
     output: Vec<Vec<u8>>,
@@ -23,9 +26,10 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    pub fn new(payload_bytes: usize) -> Self {
+    pub fn new(id: u64, payload_bytes: usize) -> Self {
         Self {
-            incarnation: 0,
+            id,
+            peer: Identity::default(),
             payload_bytes,
             output: Vec::new(),
             packets: VecDeque::new(),
@@ -38,17 +42,21 @@ impl Connection {
         }
     }
 
-    pub fn incarnation(&self) -> u32 {
-        self.incarnation
+    pub fn id(&self) -> u64 {
+        self.id
     }
 
-    /// Returns whether this replaces an earlier incarnation, whose frames are discarded.
-    pub fn set_incarnation(&mut self, incarnation: u32) -> bool {
-        let is_restart = self.incarnation != 0;
+    pub fn peer(&self) -> Identity {
+        self.peer
+    }
+
+    /// Returns whether this replaces an earlier identity, whose frames are discarded.
+    pub fn set_peer(&mut self, peer: Identity) -> bool {
+        let is_restart = self.peer != Identity::default();
         if is_restart {
-            *self = Self::new(self.payload_bytes);
+            *self = Self::new(self.id, self.payload_bytes);
         }
-        (self.incarnation, self.in_flight) = (incarnation, InFlight::new(0));
+        (self.peer, self.in_flight) = (peer, InFlight::new(0));
         is_restart
     }
 
@@ -90,7 +98,7 @@ impl Connection {
             return false;
         }
         let last = self.output.pop_if(|last| last[0] == UNRELIABLE && fits_after(last.len()));
-        let mut datagram = last.unwrap_or_else(|| wire::datagram(UNRELIABLE, self.incarnation, &[], &[]));
+        let mut datagram = last.unwrap_or_else(|| wire::datagram(UNRELIABLE, self.id, self.peer, &[], &[]));
         datagram.extend(wire::frame_header(kind, body));
         datagram.extend_from_slice(body);
         self.output.push(datagram);
@@ -150,7 +158,7 @@ impl Connection {
 
     fn queue_packet(&mut self, number: u64) {
         let packet = &self.packets[(number - self.in_flight.acked() - 1) as usize];
-        self.output.push(wire::datagram(DATA, self.incarnation, &[number], packet));
+        self.output.push(wire::datagram(DATA, self.id, self.peer, &[number], packet));
     }
 
     pub fn take_datagrams(&mut self, now: u64) -> impl Iterator<Item = Vec<u8>> {
@@ -167,7 +175,7 @@ impl Connection {
             let gaps =
                 gaps.take((self.payload_bytes - DATA_HEADER_BYTES) / 16).flat_map(|(a, b)| [a + 1, b - 1]);
             let words: Vec<u64> = [self.received].into_iter().chain(gaps).collect();
-            self.output.push(wire::datagram(ACK, self.incarnation, &words, &[]));
+            self.output.push(wire::datagram(ACK, self.id, self.peer, &words, &[]));
         }
         self.output.drain(..)
     }

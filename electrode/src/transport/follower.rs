@@ -12,14 +12,21 @@ use crate::{Event, Result};
 /// A gap is reported again at this interval, because the report or the retransmission can be lost.
 const GAP_REPORT_NS: u64 = 2_000_000;
 
+/// A record that the caller has not persisted.
+struct Unpersisted {
+    position: (View, u64),
+    last_op: u64,
+    bytes: usize,
+}
+
 #[derive(Default)]
 pub(super) struct Follower {
     /// The invitation that the gate was last opened for, until the follower leaves.
     joined: Option<Invitation>,
     assembler: Assembler,
     records: VecDeque<Record>,
-    /// The view and index of each record that the caller has not persisted, and its last op.
-    unpersisted: VecDeque<((View, u64), u64)>,
+    unpersisted: VecDeque<Unpersisted>,
+    unpersisted_bytes: usize,
     acknowledged: u64,
     commit: u64,
     /// The last op of the first gap, and when to report it.
@@ -28,8 +35,16 @@ pub(super) struct Follower {
 
 impl Follower {
     pub fn new(recovered: Vec<Record>) -> Self {
-        let unpersisted = recovered.iter().map(|record| ((record.view, record.index), 0)).collect();
-        Self { records: recovered.into(), unpersisted, ..Self::default() }
+        let mut follower = Self::default();
+        recovered.into_iter().for_each(|record| follower.push(record, 0));
+        follower
+    }
+
+    fn push(&mut self, record: Record, last_op: u64) {
+        let (position, bytes) = ((record.view, record.index), record.bytes.len());
+        self.unpersisted.push_back(Unpersisted { position, last_op, bytes });
+        self.unpersisted_bytes += bytes;
+        self.records.push_back(record);
     }
 
     pub fn joined(&self) -> Option<Invitation> {
@@ -59,8 +74,7 @@ impl Follower {
             Event::Logged { view, last, payload, .. } => {
                 let record = self.assembler.push(view, payload);
                 directory.append(view, last.0, payload, record.as_ref().map(|record| record.index))?;
-                self.unpersisted.extend(record.as_ref().map(|record| ((view, record.index), last.0)));
-                self.records.extend(record);
+                record.into_iter().for_each(|record| self.push(record, last.0));
             }
             Event::Keep(request) => directory.flush().map(|()| request.done())?,
             Event::Commit { commit, .. } => self.commit = self.commit.max(commit.0),
@@ -82,6 +96,10 @@ impl Follower {
         self.records.pop_front()
     }
 
+    pub fn unpersisted_bytes(&self) -> usize {
+        self.unpersisted_bytes
+    }
+
     pub fn is_persisted(&self) -> bool {
         self.unpersisted.is_empty()
     }
@@ -89,13 +107,14 @@ impl Follower {
     /// Returns the last record that this covers anew. Records that the caller has not taken are never covered.
     pub fn set_persisted(&mut self, upto: (View, u64)) -> Option<(View, u64)> {
         let taken = self.unpersisted.len() - self.records.len();
-        let covered = self.unpersisted.partition_point(|(record, _)| *record <= upto).min(taken);
-        self.unpersisted.drain(..covered).next_back().map(|(record, _)| record)
+        let covered = self.unpersisted.partition_point(|record| record.position <= upto).min(taken);
+        self.unpersisted_bytes -= self.unpersisted.range(..covered).map(|record| record.bytes).sum::<usize>();
+        self.unpersisted.drain(..covered).next_back().map(|record| record.position)
     }
 
     /// The op to acknowledge, if it has grown. Only a record's last fragment waits for the sync, so a record may exceed the window.
     pub fn take_ack(&mut self, held: OpNumber) -> Option<OpNumber> {
-        let op = self.unpersisted.front().map_or(held.0, |(_, last)| last - 1);
+        let op = self.unpersisted.front().map_or(held.0, |record| record.last_op - 1);
         (op > std::mem::replace(&mut self.acknowledged, op)).then_some(OpNumber(op))
     }
 

@@ -12,6 +12,8 @@ const TIMEOUT_NS: RangeInclusive<u64> = 10_000_000..=500_000_000;
 pub(super) const PACKETS_MAX: u64 = 4096;
 /// A peer counts as unreachable after this many timeouts in a row.
 const UNREACHABLE_TIMEOUTS: u32 = 3;
+/// A leader gives up on a follower after this many, which take a few seconds.
+const ABANDON_TIMEOUTS: u32 = 10;
 
 pub(super) struct InFlight {
     sender: Sender,
@@ -41,6 +43,10 @@ impl InFlight {
 
     pub fn is_reachable(&self) -> bool {
         self.sender.timeouts() < UNREACHABLE_TIMEOUTS
+    }
+
+    pub fn has_failed(&self) -> bool {
+        self.sender.timeouts() >= ABANDON_TIMEOUTS
     }
 
     /// Records the first transmission of the next packet.

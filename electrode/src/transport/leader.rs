@@ -175,6 +175,7 @@ impl Leader {
     }
 
     pub fn retransmit(&mut self, endpoint: &mut Endpoint, now: u64) -> Result<()> {
+        self.members.retain(|member| !member.in_flight.has_failed());
         for member in &mut self.members {
             for op in member.in_flight.take_retransmissions(now) {
                 self.backlog.unicast(endpoint, op, member.id)?;

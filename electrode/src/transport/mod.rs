@@ -60,7 +60,7 @@ use crate::{Endpoint, Error, Event, Patience, Result};
 
 /// The largest message.
 pub const MESSAGE_BYTES_MAX: usize = 1 << 30;
-/// The limit on the messages that are queued for one peer, and on the records that a leader retains.
+/// The limit on the messages that are queued for one peer, the records that a leader retains, and those that a follower has not persisted.
 pub const BACKLOG_BYTES_MAX: usize = 64 << 20;
 /// The headers and a gap report need this much.
 const PAYLOAD_BYTES_MIN: usize = 64;

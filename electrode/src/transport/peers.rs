@@ -1,4 +1,4 @@
-//! The connections to all peers, and their incarnations (L2). Every datagram names the incarnations of both ends, so none is needed
+//! The connections to all peers, and their incarnations (L2). Every datagram identifies both ends, so none is needed
 //! for a handshake, and none reaches a later process than it was meant for.
 
 use std::collections::VecDeque;
@@ -16,7 +16,7 @@ use crate::{Endpoint, Error, Result};
 pub enum Incoming {
     /// A peer's message.
     Message(ReplicaId, Vec<u8>),
-    /// This peer has restarted. The messages that were queued for it are discarded, and it is excluded from the broadcasts.
+    /// This peer has restarted or reset its connection. The messages that were queued for it are discarded, and it is excluded from the broadcasts.
     Restarted(ReplicaId),
     /// A datagram from this address was dropped. It is malformed, or the sender has another group number, member order or use of keys.
     Rejected(SocketAddr),
@@ -45,12 +45,16 @@ impl Peers {
 
     pub fn resize(&mut self, endpoint: &Endpoint) {
         self.addresses = endpoint.members().to_vec();
-        self.connections.resize_with(self.addresses.len(), || Connection::new(endpoint.payload_bytes_max()));
+        // The clock tells apart two processes that started within a second, with a new directory.
+        self.connections.resize_with(self.addresses.len(), || {
+            Connection::new(endpoint.unix_ms(), endpoint.payload_bytes_max())
+        });
     }
 
+    /// A peer that has used the old connection sees a restart.
     pub fn reset(&mut self, endpoint: &mut Endpoint, peer: ReplicaId) {
         if let Some(connection) = self.get_mut(peer) {
-            *connection = Connection::new(endpoint.payload_bytes_max());
+            *connection = Connection::new(connection.id() + 1, endpoint.payload_bytes_max());
             endpoint.expect_incarnation(peer, 0);
         }
     }
@@ -79,19 +83,20 @@ impl Peers {
 
     fn try_receive(&mut self, now: u64, from: ReplicaId, incarnation: u32, mut bytes: &[u8]) -> Option<()> {
         let [kind @ wire::UNRELIABLE..=wire::ACK] = wire::take(&mut bytes)? else { return None };
-        let receiver = u32::from_le_bytes(wire::take(&mut bytes)?);
+        let sender = (incarnation, wire::take_word(&mut bytes)?);
+        let receiver = (u32::from_le_bytes(wire::take(&mut bytes)?), wire::take_word(&mut bytes)?);
         let connection = self.connections.get_mut(from.index()).filter(|_| incarnation != 0)?;
-        if receiver > self.incarnation {
-            self.successor = Some(receiver);
+        if receiver.0 > self.incarnation {
+            self.successor = Some(receiver.0);
             return Some(());
         }
-        if incarnation > connection.incarnation() {
-            let is_restart = connection.set_incarnation(incarnation);
+        if sender > connection.peer() {
+            let is_restart = connection.set_peer(sender);
             self.changed.push((from, is_restart));
             self.controls.retain(|(sender, _)| *sender != from);
             self.incoming.extend(is_restart.then_some(Incoming::Restarted(from)));
         }
-        if (incarnation, receiver) != (connection.incarnation(), self.incarnation) {
+        if (sender, receiver) != (connection.peer(), (self.incarnation, connection.id())) {
             connection.request_ack();
             return Some(());
         }
@@ -108,7 +113,7 @@ impl Peers {
             return Err(Error::Superseded { incarnation: self.incarnation, known });
         }
         for (peer, _) in &self.changed {
-            endpoint.expect_incarnation(*peer, self.connections[peer.index()].incarnation());
+            endpoint.expect_incarnation(*peer, self.connections[peer.index()].peer().0);
         }
         Ok(self.changed.drain(..).filter_map(|(peer, is_restart)| is_restart.then_some(peer)).collect())
     }

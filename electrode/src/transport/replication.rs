@@ -37,7 +37,7 @@ pub struct Invitation {
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum PeerState {
-    /// It was not invited, has left or restarted, or has fallen [`BACKLOG_BYTES_MAX`](super::BACKLOG_BYTES_MAX) behind.
+    /// It was not invited, has left or restarted, has not acknowledged for seconds, or has fallen [`BACKLOG_BYTES_MAX`](super::BACKLOG_BYTES_MAX) behind.
     Excluded,
     /// The leader retains the records for it.
     Invited,
@@ -246,6 +246,10 @@ impl Transport {
                 (control, Some(leader)) => leader.on_control(now, from, control),
                 (_, None) => {}
             }
+        }
+        if self.following().is_some() && self.follower.unpersisted_bytes() > super::BACKLOG_BYTES_MAX {
+            // Kernel acks give the leader no backpressure from a slow disk.
+            self.leave()?;
         }
         if let Some(Invitation { leader, serial, .. }) = self.following() {
             let first = self.follower.take_gap(now, self.endpoint.held());

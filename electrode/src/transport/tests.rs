@@ -13,10 +13,10 @@ use crate::types::View;
 fn messages_arrive_once_and_in_order_despite_loss_duplication_and_reordering() {
     for seed in 0..20 {
         let mut rng = fastrand::Rng::with_seed(seed);
-        let sizes = [0, 1, 182, 183, 100_000, 3, 0, 5000];
+        let sizes = [0, 1, 166, 167, 100_000, 3, 0, 5000];
         let messages =
             sizes.map(|size| std::iter::repeat_with(|| rng.u8(..)).take(size).collect::<Vec<u8>>());
-        let (mut ends, mut received) = ([Connection::new(200), Connection::new(200)], Vec::new());
+        let (mut ends, mut received) = ([Connection::new(1, 200), Connection::new(1, 200)], Vec::new());
         for step in 0..10_000 {
             let (now, from) = (step as u64 * 1_000_000, step % 2);
             messages.get(step).into_iter().for_each(|message| ends[0].send(wire::MESSAGE, message));
@@ -37,7 +37,7 @@ fn messages_arrive_once_and_in_order_despite_loss_duplication_and_reordering() {
 
 #[test]
 fn arbitrary_datagrams_are_handled_or_rejected() {
-    let (mut rng, mut connection, mut rejected) = (fastrand::Rng::with_seed(1), Connection::new(64), 0);
+    let (mut rng, mut connection, mut rejected) = (fastrand::Rng::with_seed(1), Connection::new(1, 64), 0);
     for now in 0..20_000 {
         connection.send(wire::MESSAGE, b"keeps packets in flight");
         let words = (0..rng.usize(0..5)).map(|_| rng.u64(..) >> rng.u32(0..64));

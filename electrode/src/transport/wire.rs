@@ -5,8 +5,8 @@ use std::ops::RangeInclusive;
 use super::Record;
 use crate::types::View;
 
-/// The kind of a datagram and the incarnation of its receiver.
-pub(super) const PREFIX_BYTES: usize = 5;
+/// The kind of a datagram, its sender's connection ID and its receiver's [`Identity`].
+pub(super) const PREFIX_BYTES: usize = 21;
 /// The prefix and the number of a stream packet.
 pub(super) const DATA_HEADER_BYTES: usize = PREFIX_BYTES + 8;
 /// The length and the kind of a frame.
@@ -22,10 +22,15 @@ pub(super) const ACK: u8 = 3;
 const FIRST_FRAGMENT: u8 = 1;
 const LAST_FRAGMENT: u8 = 2;
 
-pub(super) fn datagram(kind: u8, incarnation: u32, words: &[u64], rest: &[u8]) -> Vec<u8> {
+/// One end of a connection: an incarnation, and a connection ID that grows whenever that end starts afresh. Zeros if it is unknown.
+pub(super) type Identity = (u32, u64);
+
+pub(super) fn datagram(kind: u8, sender: u64, receiver: Identity, words: &[u64], rest: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(PREFIX_BYTES + 8 * words.len() + rest.len());
     bytes.push(kind);
-    bytes.extend(incarnation.to_le_bytes());
+    bytes.extend(sender.to_le_bytes());
+    bytes.extend(receiver.0.to_le_bytes());
+    bytes.extend(receiver.1.to_le_bytes());
     bytes.extend(words.iter().flat_map(|word| word.to_le_bytes()));
     bytes.extend_from_slice(rest);
     bytes

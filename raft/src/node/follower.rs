@@ -24,7 +24,7 @@ impl<T: Storage> Node<T> {
                     self.stats.entries_received += new.len() as u64;
                 }
                 // The record is from before a restart, and a later leader has changed the log since.
-                _ if raft.term > term => {}
+                _ if raft.term.max(raft.raft_log.last_term()) > term => {}
                 _ => return Err(Error::StorageBehind { acknowledged: index, stored }),
             }
         }

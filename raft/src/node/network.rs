@@ -1,5 +1,6 @@
 //! Sending and receiving raft-rs's messages, and waiting for them.
 
+use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
@@ -17,6 +18,8 @@ use crate::{Acks, Config, Result};
 /// After it has forwarded a request, a follower wakes for every entry for this long.
 const EAGER_AFTER_REQUEST: Duration = Duration::from_millis(200);
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+/// `MsgAppend`s are encoded while the transport has less than this to send to their receiver.
+const APPEND_QUEUE_BYTES: usize = 8 << 20;
 
 pub(super) struct Network {
     logger: Logger,
@@ -30,14 +33,25 @@ pub(super) struct Network {
     forwarded_at: Option<Instant>,
     /// The members to which a snapshot is on its way.
     snapshots: Vec<(ReplicaId, u64)>,
+    /// The other `MsgAppend`s. Dropping them would make raft-rs read its whole window again.
+    appends: BTreeMap<ReplicaId, VecDeque<Message>>,
 }
 
 impl Network {
     pub fn new(config: &Config, logger: Logger) -> Self {
         let drain_interval = if config.acks == Acks::Kernel { config.drain_interval } else { Duration::ZERO };
         let drain_slots = config.endpoint.log_slots.div_ceil(4).into();
-        let (warned_at, entries_seen, forwarded_at, snapshots) = Default::default();
-        Self { logger, warned_at, drain_interval, drain_slots, entries_seen, forwarded_at, snapshots }
+        let (warned_at, entries_seen, forwarded_at, snapshots, appends) = Default::default();
+        Self {
+            logger,
+            warned_at,
+            drain_interval,
+            drain_slots,
+            entries_seen,
+            forwarded_at,
+            snapshots,
+            appends,
+        }
     }
 
     fn warn(&mut self, text: std::fmt::Arguments<'_>) {
@@ -69,14 +83,46 @@ impl<T: Storage> Node<T> {
         let mut messages = messages.into_iter().peekable();
         if messages.peek().is_some() {
             self.attempt(|node| {
-                messages.for_each(|message| node.send_one(&message));
+                messages.for_each(|message| node.send_one(message));
                 Ok(node.transport.flush()?)
             });
         }
     }
 
-    fn send_one(&mut self, message: &Message) {
-        match (self.queue(message), message.msg_type) {
+    fn send_one(&mut self, message: Message) {
+        match self.members.position(message.to).filter(|_| message.msg_type == MessageType::MsgAppend) {
+            Some(peer) => {
+                let appends = self.network.appends.entry(peer).or_default();
+                // Probes and commit notices do not count towards raft-rs's window, and it repeats them.
+                if appends.len() / 2 >= self.raw.raft.max_inflight {
+                    return self.report(&message, Err("its queue is full"));
+                }
+                if appends.is_empty() || !message.entries.is_empty() {
+                    appends.push_back(message);
+                }
+                self.send_appends(peer);
+            }
+            None => self.send_now(&message),
+        }
+    }
+
+    fn send_appends(&mut self, peer: ReplicaId) {
+        while self.transport.queued_bytes(peer) < APPEND_QUEUE_BYTES
+            && let Some(message) = self.network.appends.get_mut(&peer).and_then(VecDeque::pop_front)
+        {
+            if message.term == self.raw.raft.term {
+                self.send_now(&message);
+            }
+        }
+    }
+
+    fn send_now(&mut self, message: &Message) {
+        let outcome = self.queue(message);
+        self.report(message, outcome);
+    }
+
+    fn report(&mut self, message: &Message, outcome: std::result::Result<ReplicaId, &str>) {
+        match (outcome, message.msg_type) {
             (Ok(peer), MessageType::MsgSnapshot) => self.network.snapshots.push((peer, message.to)),
             (Ok(_), MessageType::MsgAppend) => self.stats.entries_unicast += message.entries.len() as u64,
             (Ok(_), MessageType::MsgPropose | MessageType::MsgReadIndex) => {
@@ -171,10 +217,17 @@ impl<T: Storage> Node<T> {
                     Ok(message) if message.to == self.raw.raft.id => drop(self.step_message(message)?),
                     _ => self.reject(self.endpoint().members()[peer.index()]),
                 },
-                Incoming::Restarted(peer) => leader::probe_again(&mut self.raw.raft, self.members.id(peer)),
+                Incoming::Restarted(peer) => {
+                    self.network.appends.remove(&peer);
+                    leader::probe_again(&mut self.raw.raft, self.members.id(peer));
+                }
                 Incoming::Rejected(from) => self.reject(from),
                 _ => {}
             }
+        }
+        self.network.appends.retain(|_, appends| !appends.is_empty());
+        for peer in self.network.appends.keys().copied().collect::<Vec<_>>() {
+            self.send_appends(peer);
         }
         for (_, id) in
             self.network.snapshots.extract_if(.., |(peer, _)| self.transport.queued_bytes(*peer) == 0)

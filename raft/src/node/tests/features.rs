@@ -75,15 +75,59 @@ fn a_learner_starts_from_a_large_snapshot_and_another_takes_its_position() {
 #[test]
 fn a_follower_beyond_the_backlog_catches_up_through_raft() {
     let mut group = Group::over_udp(Acks::AfterSync);
-    for _ in 0..=electrode::transport::BACKLOG_BYTES_MAX >> 22 {
+    for _ in 0..(electrode::transport::BACKLOG_BYTES_MAX >> 22) + 3 {
         group.at(1).propose(vec![0; 4 << 20]);
         group.converge(1, &[1, 2]);
     }
     assert_eq!(group.at(1).node.raft.prs().get(3).unwrap().state, raft::ProgressState::Probe);
-    let index = group.at(1).log().last_index();
-    group.at(1).node.store().wl().compact(index).unwrap();
     group.converge(1, ALL);
-    assert_eq!(group.at(3).snapshots.len(), 1);
+    let stats = group.at(1).node.stats();
+    assert!(stats.messages_dropped == 0 && stats.entries_unicast >= 19, "{stats:?}");
+}
+
+#[test]
+fn a_follower_that_stops_acknowledging_returns_to_raft() {
+    let mut group = Group::over_udp(Acks::AfterSync);
+    group.at(1).propose("entry");
+    group.run(&[1], |group| group.at(1).node.raft.prs().get(3).unwrap().state == raft::ProgressState::Probe);
+    group.converge(1, ALL);
+}
+
+#[test]
+fn a_follower_with_a_slow_disk_stops_acknowledging() {
+    let mut group = Group::over_udp(Acks::Kernel);
+    for _ in 0..electrode::transport::BACKLOG_BYTES_MAX >> 22 {
+        let index = group.at(1).propose(vec![0; 4 << 20]);
+        group.run(&[1], |group| {
+            group.at(2).poll();
+            group.at(2).log().last_index() == index
+        });
+    }
+    assert!(group.at(2).node.transport.following().is_none());
+    group.converge(1, &[1, 2]);
+}
+
+/// A restarted member may replay old membership changes.
+#[test]
+fn replacing_a_live_member_and_restoring_it_resets_both_ends() {
+    let mut group = Group::over_udp(Acks::AfterSync);
+    for (id, position) in [(1, 1), (3, 0)] {
+        let mut earlier = group.addresses.clone();
+        earlier[position].0 = 99;
+        group.at(id).node.set_members(earlier).unwrap();
+        group.add_addresses();
+        group.at(1).propose("entry");
+        group.converge(1, ALL);
+    }
+}
+
+#[test]
+fn the_journal_yields_to_entries_that_were_stored_before_their_term() {
+    let mut group = group_with_journal();
+    let storage = group.crash(2);
+    storage.wl().append(&[Entry { index: 2, term: 2, ..Entry::default() }]).unwrap();
+    group.start(2, storage);
+    assert_eq!(group.at(2).log().last_term(), 2);
 }
 
 /// Member 2 has acknowledged an entry that is only in its journal.

@@ -207,9 +207,9 @@ impl Group {
         }
     }
 
-    /// Enough steps for anything that needs no retransmission.
+    /// Enough steps for anything that needs no retransmission. A planted bug gets time for some.
     fn run_briefly(&mut self, ids: &[u64]) {
-        let mut rounds = 0..100;
+        let mut rounds = 0..if super::plant::PLANT.get().is_some() { 2000 } else { 100 };
         self.run(ids, |_| rounds.next().is_none());
     }
 
