@@ -22,11 +22,10 @@ use electrode_testkit::by_tier;
 use paxos_demo::cli::BackendChoice;
 use paxos_demo::cluster::Spec;
 use paxos_demo::config::Durability;
-use paxos_demo::linearize::number::{Answer, NumberOperation, Request};
 use paxos_demo::linearize::{BUDGET, check_keys};
 
 use self::nemesis::{Nemesis, Trouble};
-use self::recorder::{History, Recorder, read_all};
+use self::recorder::{Recorder, read_all};
 use self::site::Site;
 use crate::common::signal;
 

@@ -92,7 +92,7 @@ fn transfer(
         if receiver(ctx, response.map(|(_, message)| message)) {
             return (ctx.now / (30 * MS), responses);
         }
-        while let Some(Action::Send { message, .. }) = ctx.pop() {
+        while let Some(Action::Send { message, .. }) = ctx.output.pop() {
             for response in sent(&from(donor, ctx.now, 1, message), 1) {
                 responses += 1;
                 link.extend((responses % period != 0).then(|| (ctx.now + 30 * MS, response.clone())));
