@@ -50,13 +50,13 @@ pub struct Node<T: Storage> {
 pub struct Stats {
     /// Entries that this node has broadcast as leader.
     pub entries_broadcast: u64,
-    /// Entries that it has sent in `MsgAppend`, to followers that were catching up.
+    /// Entries that [`Node::send`] has sent in `MsgAppend`, to followers that were catching up.
     pub entries_unicast: u64,
     /// Entries that it has appended from broadcasts as follower.
     pub entries_received: u64,
     /// Messages that were not sent: the receiver has no address, its queue is full, or the message is too large.
     pub messages_dropped: u64,
-    /// Received messages and datagrams that were malformed or came from a member with other settings.
+    /// Received messages and datagrams that were malformed or came from a member with other settings or keys.
     pub messages_rejected: u64,
 }
 
@@ -92,11 +92,12 @@ impl<T: Storage> Node<T> {
             Doorbell::new().map_err(|source| electrode::Error::Io { what: "socketpair", source })?;
         transport.wake_on(doorbell.fd())?;
 
-        slog::info!(logger, "opened the network"; "backend" => ?transport.endpoint().choice(), "acks" => ?config.acks);
+        slog::info!(logger, "opened the network"; "backend" => %transport.endpoint().choice(), "acks" => ?config.acks);
         if transport.is_recovering() {
             slog::warn!(
                 logger,
-                "acknowledged entries may be lost; this member does not vote until it has caught up"
+                "acknowledged entries may be lost, because the host crashed or the directory or pinned log is missing; this \
+                 member votes only after it has caught up with a leader that runs electrode-raft, or after `accept_data_loss`"
             );
         }
         let (leader, stats, failure) = Default::default();

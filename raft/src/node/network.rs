@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use electrode::Patience;
 use electrode::transport::{Incoming, MESSAGE_BYTES_MAX};
 use electrode::types::ReplicaId;
+use electrode::{Patience, Verdict};
 use protobuf::Message as _;
 use raft::eraftpb::{Message, MessageType};
-use raft::{SnapshotStatus, Storage};
+use raft::{ProgressState, SnapshotStatus, Storage};
 use slog::Logger;
 
 use super::{Node, leader};
@@ -18,6 +18,7 @@ use crate::{Acks, Config, Result};
 /// After it has forwarded a request, a follower wakes for every entry for this long.
 const EAGER_AFTER_REQUEST: Duration = Duration::from_millis(200);
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+const KEY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// `MsgAppend`s are encoded while the transport has less than this to send to their receiver.
 const APPEND_QUEUE_BYTES: usize = 8 << 20;
 
@@ -35,13 +36,18 @@ pub(super) struct Network {
     snapshots: Vec<(ReplicaId, u64)>,
     /// The other `MsgAppend`s. Dropping them would make raft-rs read its whole window again.
     appends: BTreeMap<ReplicaId, VecDeque<Message>>,
+    /// The term and index of the last `MsgAppend` for each member.
+    last_appends: BTreeMap<ReplicaId, (u64, u64)>,
+    /// With keys, when to read the count of packets that failed authentication, and its last value.
+    key_check: Option<(Instant, u64)>,
 }
 
 impl Network {
     pub fn new(config: &Config, logger: Logger) -> Self {
         let drain_interval = if config.acks == Acks::Kernel { config.drain_interval } else { Duration::ZERO };
         let drain_slots = config.endpoint.log_slots.div_ceil(4).into();
-        let (warned_at, entries_seen, forwarded_at, snapshots, appends) = Default::default();
+        let (warned_at, entries_seen, forwarded_at, snapshots, appends, last_appends) = Default::default();
+        let key_check = config.endpoint.keys.as_ref().map(|_| (Instant::now(), 0));
         Self {
             logger,
             warned_at,
@@ -51,6 +57,8 @@ impl Network {
             forwarded_at,
             snapshots,
             appends,
+            last_appends,
+            key_check,
         }
     }
 
@@ -91,6 +99,7 @@ impl<T: Storage> Node<T> {
 
     fn send_one(&mut self, message: Message) {
         match self.members.position(message.to).filter(|_| message.msg_type == MessageType::MsgAppend) {
+            Some(peer) if self.is_repeated_probe(peer, &message) => {}
             Some(peer) => {
                 let appends = self.network.appends.entry(peer).or_default();
                 // Probes and commit notices do not count towards raft-rs's window, and it repeats them.
@@ -104,6 +113,20 @@ impl<T: Storage> Node<T> {
             }
             None => self.send_now(&message),
         }
+    }
+
+    /// raft-rs repeats a probe at every heartbeat response, even if the first copy is large and still on its way.
+    fn is_repeated_probe(&mut self, peer: ReplicaId, message: &Message) -> bool {
+        let position = (message.term, message.index);
+        !message.entries.is_empty()
+            && self.network.last_appends.insert(peer, position) == Some(position)
+            && self.transport.queued_bytes(peer) > 0
+            && self
+                .raw
+                .raft
+                .prs()
+                .get(message.to)
+                .is_some_and(|progress| progress.state == ProgressState::Probe)
     }
 
     fn send_appends(&mut self, peer: ReplicaId) {
@@ -186,6 +209,7 @@ impl<T: Storage> Node<T> {
             }
             node.doorbell.clear();
             node.transport.poll(on_client)?;
+            node.check_keys();
             node.step_incoming()
         });
         self.check()
@@ -235,6 +259,27 @@ impl<T: Storage> Node<T> {
             self.raw.report_snapshot(id, SnapshotStatus::Finish);
         }
         self.reconcile()
+    }
+
+    fn check_keys(&mut self) {
+        let Some((at, known)) = self.network.key_check.as_mut().filter(|(at, _)| *at <= Instant::now())
+        else {
+            return;
+        };
+        *at = Instant::now() + KEY_CHECK_INTERVAL;
+        let Ok(stats) = self.transport.endpoint().stats() else { return };
+        let drops = stats
+            .kernel
+            .iter()
+            .chain(&stats.refused)
+            .filter(|(verdict, _)| matches!(verdict, Verdict::DropKey | Verdict::DropTag));
+        let total: u64 = drops.map(|(_, count)| count).sum();
+        if let new @ 1.. = total.saturating_sub(std::mem::replace(known, total)) {
+            self.stats.messages_rejected += new;
+            self.network.warn(format_args!(
+                "{new} packets failed authentication: check that all members have the same keys"
+            ));
+        }
     }
 
     fn reject(&mut self, from: SocketAddr) {

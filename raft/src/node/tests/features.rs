@@ -86,6 +86,42 @@ fn a_follower_beyond_the_backlog_catches_up_through_raft() {
 }
 
 #[test]
+fn a_large_probe_is_sent_once_despite_heartbeats() {
+    let mut group = Group::over_udp(Acks::AfterSync);
+    group.at(1).node.report_unreachable(3);
+    group.at(1).propose(vec![0; 4 << 20]);
+    let before = group.at(1).node.stats().entries_unicast;
+    for _ in 0..10 {
+        let response = Message {
+            msg_type: MessageType::MsgHeartbeatResponse,
+            from: 3,
+            to: 1,
+            term: 1,
+            ..Message::default()
+        };
+        group.at(1).node.step(response).unwrap();
+        group.at(1).step();
+    }
+    assert_eq!(group.at(1).node.stats().entries_unicast - before, 1);
+    group.converge(1, ALL);
+}
+
+#[test]
+fn members_with_equal_keys_replicate_and_a_wrong_key_is_counted() {
+    use electrode::auth::{Key, Keys};
+    for mut group in [Group::over_udp(Acks::Kernel)].into_iter().chain(Group::over_ebpf(Acks::Kernel)) {
+        for (id, storage) in [1, 2, 3].map(|id| (id, group.stop(id))) {
+            let mut config = group.config(id);
+            config.endpoint.keys = Some(Keys::new(Key::new(1, [1 + u8::from(id == 3); 16]).unwrap()));
+            group.start_with(id, storage, config);
+        }
+        group.elect(1, &[1, 2]);
+        group.run(ALL, |group| group.at(3).node.stats().messages_rejected > 0);
+        assert_eq!(group.at(3).node.raft.term, 1);
+    }
+}
+
+#[test]
 fn a_follower_that_stops_acknowledging_returns_to_raft() {
     let mut group = Group::over_udp(Acks::AfterSync);
     group.at(1).propose("entry");

@@ -157,8 +157,12 @@ impl Group {
     }
 
     fn start(&mut self, id: u64, storage: MemStorage) {
+        self.start_with(id, storage, self.config(id));
+    }
+
+    fn start_with(&mut self, id: u64, storage: MemStorage, config: Config) {
         let (node, (applied, snapshots, reads)) =
-            (self.open(id, storage, self.config(id)).unwrap(), Default::default());
+            (self.open(id, storage, config).unwrap(), Default::default());
         self.members.insert(id, Member { node, applied, snapshots, reads, filter: |_| true });
     }
 
