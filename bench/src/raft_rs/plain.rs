@@ -10,7 +10,7 @@ use electrode::transport::{Config, Incoming, Transport};
 use electrode::{Endpoint, Patience};
 use protobuf::Message as _;
 use raft::RawNode;
-use raft::eraftpb::{Message, MessageType};
+use raft::eraftpb::Message;
 
 use super::storage::Log;
 use super::tcp::Mesh;
@@ -38,10 +38,6 @@ impl Plain {
             message.write_to_vec(&mut self.buffer).expect("a message has no required fields");
             match &mut self.tcp {
                 Some(tcp) => tcp.queue(to, &self.buffer),
-                // The first campaign waits for members that have not started yet.
-                None if message.msg_type == MessageType::MsgRequestPreVote => {
-                    _ = self.transport.send(to, &self.buffer)
-                }
                 None => send_in_order(&mut self.transport, to, &self.buffer),
             }
         }

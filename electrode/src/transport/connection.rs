@@ -91,10 +91,10 @@ impl Connection {
         }
     }
 
-    /// Returns `false` if the frame does not fit in a datagram.
+    /// Returns `false` if the frame must take the stream: it does not fit in a datagram, or it is among the first for a peer that is not known yet.
     pub fn send_unreliable(&mut self, kind: u8, body: &[u8]) -> bool {
         let fits_after = |used: usize| used + FRAME_HEADER_BYTES + body.len() <= self.payload_bytes;
-        if !fits_after(PREFIX_BYTES) {
+        if !fits_after(PREFIX_BYTES) || (self.peer == Identity::default() && fits_after(self.queued_bytes)) {
             return false;
         }
         let last = self.output.pop_if(|last| last[0] == UNRELIABLE && fits_after(last.len()));
