@@ -144,6 +144,13 @@ fn backend(members_here: usize, interface: &Interface) -> String {
 fn keys(path: &Path) -> Result<String, KeyFileError> {
     let ids = KeyFile::load(path)?.ids();
     let owner = std::fs::metadata(path).map_or_else(|_| "its owner".into(), |about| name_of(about.uid()));
+    if let Some(about) = std::fs::metadata(path).ok().filter(|about| about.mode() & 0o040 != 0) {
+        return Ok(format!(
+            "key file {}: {ids}; {owner} and group {} can read it",
+            path.display(),
+            about.gid()
+        ));
+    }
     Ok(format!(
         "key file {}: {ids}; only {owner} can read it, so the replica must run as {owner}",
         path.display()

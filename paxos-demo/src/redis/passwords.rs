@@ -13,8 +13,8 @@ use zeroize::Zeroizing;
 
 /// Longer files are not read.
 const FILE_BYTES_MAX: u64 = 16 * 1024;
-/// Permissions of the group and of others.
-const OTHERS: u32 = 0o077;
+/// The permissions that are refused. The group may read, because that is how Kubernetes and systemd provide secrets.
+const OTHERS: u32 = 0o037;
 
 /// Where the passwords of a listener are.
 #[derive(Clone, Debug, Default)]
@@ -28,7 +28,7 @@ pub struct Passwords {
 #[derive(Debug, thiserror::Error)]
 pub enum PasswordError {
     /// It cannot be read.
-    #[error("cannot read the passwords in {}: {source}; the file must belong to the user that the replica runs as", path.display())]
+    #[error("cannot read the passwords in {}: {source}; the file must be readable by the user that the replica runs as", path.display())]
     Read {
         /// The file.
         path: PathBuf,
@@ -175,8 +175,10 @@ mod tests {
             assert!(passwords.has(b"one").is_err());
         }
         keep(b"one");
-        set_permissions(&path, Permissions::from_mode(0o640)).unwrap();
-        assert!(Passwords::in_file(&path).unwrap_err().to_string().contains("mode 0640"));
+        set_permissions(&path, Permissions::from_mode(0o440)).unwrap();
+        assert!(Passwords::in_file(&path).is_ok());
+        set_permissions(&path, Permissions::from_mode(0o644)).unwrap();
+        assert!(Passwords::in_file(&path).unwrap_err().to_string().contains("mode 0644"));
         assert!(Passwords::default().has(b"any").unwrap());
     }
 }

@@ -35,8 +35,8 @@ use super::text;
 
 /// Longer files are not read: two keys take a few hundred bytes.
 const FILE_BYTES_MAX: u64 = 16 * 1024;
-/// Permissions of the group and of others.
-const OTHERS: u32 = 0o077;
+/// The permissions that are refused. The group may read, because that is how Kubernetes and systemd provide secrets.
+const OTHERS: u32 = 0o037;
 
 /// A secret that is wiped from memory when it goes.
 type Secret = Zeroizing<[u8; SECRET_BYTES]>;
@@ -186,8 +186,8 @@ fn read(mut file: File) -> io::Result<Zeroizing<Vec<u8>>> {
     Ok(bytes)
 }
 
-/// Opens a file that nobody else may read; also returns who owns it.
-fn open(path: &Path) -> Result<(File, (u32, u32)), KeyFileError> {
+/// Opens a file that only its owner and group may read.
+fn open(path: &Path) -> Result<(File, std::fs::Metadata), KeyFileError> {
     let failed = |source| KeyFileError::Read { path: path.to_owned(), source };
     // Does not wait at a pipe: a replica that reads its file again must not stop for that.
     let file = OpenOptions::new().read(true).custom_flags(libc::O_NONBLOCK).open(path).map_err(failed)?;
@@ -205,5 +205,5 @@ fn open(path: &Path) -> Result<(File, (u32, u32)), KeyFileError> {
     if mode & OTHERS != 0 {
         return Err(KeyFileError::Exposed { path: path.to_owned(), mode });
     }
-    Ok((file, (about.uid(), about.gid())))
+    Ok((file, about))
 }

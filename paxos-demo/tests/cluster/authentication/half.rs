@@ -49,7 +49,7 @@ fn a_replica_does_not_start_with_a_key_file_that_others_may_read() {
     let mut cluster = start(spec);
     cluster.kill(2).unwrap();
     let path = cluster.key_file().unwrap();
-    let mode = std::os::unix::fs::PermissionsExt::from_mode(0o640);
+    let mode = std::os::unix::fs::PermissionsExt::from_mode(0o644);
     std::fs::set_permissions(&path, mode).unwrap();
     let dir = tempfile::tempdir().unwrap();
     let mut third = replica(&cluster.config_path(), &dir.path().join("log"));

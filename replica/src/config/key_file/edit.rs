@@ -100,9 +100,9 @@ fn random() -> Result<Secret, KeyFileError> {
     Ok(secret)
 }
 
-/// Replaces the file by a complete one, on disk when this returns, readable by nobody but its owner at any
-/// moment. Without an `owner` there must be no file yet.
-fn save(path: &Path, file: &KeyFile, owner: Option<(u32, u32)>) -> Result<(), KeyFileError> {
+/// Replaces the file by a complete one, on disk when this returns, never readable by more users than the
+/// old one. Without an `owner` there must be no file yet.
+fn save(path: &Path, file: &KeyFile, owner: Option<std::fs::Metadata>) -> Result<(), KeyFileError> {
     let failed = |source| KeyFileError::Write { path: path.to_owned(), source };
     let directory = match path.parent() {
         Some(directory) if !directory.as_os_str().is_empty() => directory.to_owned(),
@@ -112,11 +112,12 @@ fn save(path: &Path, file: &KeyFile, owner: Option<(u32, u32)>) -> Result<(), Ke
         // Made with mode 0600.
         let mut temporary = NamedTempFile::new_in(&directory)?;
         temporary.write_all(parse::write(file).as_bytes())?;
-        if let Some((user, group)) = owner
-            && temporary.as_file().metadata()?.uid() != user
-        {
-            // Root changes the keys of a replica that runs as somebody else.
-            fchown(temporary.as_file(), Some(user), Some(group))?;
+        if let Some(old) = &owner {
+            // Root changes the keys of a replica that runs as somebody else, or that reads them through its group.
+            if temporary.as_file().metadata()?.uid() != old.uid() || old.mode() & 0o040 != 0 {
+                fchown(temporary.as_file(), Some(old.uid()), Some(old.gid()))?;
+                temporary.as_file().set_permissions(old.permissions())?;
+            }
         }
         temporary.as_file().sync_all()?;
         match owner {

@@ -94,12 +94,19 @@ fn no_error_repeats_a_secret() {
 #[test]
 fn a_file_that_others_may_read_is_refused() {
     let dir = tempfile::tempdir().unwrap();
-    for mode in [0o640, 0o604, 0o620, 0o644, 0o610] {
+    for mode in [0o660, 0o604, 0o620, 0o644, 0o610] {
         let error = KeyFile::load(&write(dir.path(), &two(), mode)).unwrap_err().to_string();
         assert!(error.contains("chmod 600") && error.contains(&format!("{mode:04o}")), "{error}");
     }
-    for mode in [0o600, 0o400] {
-        KeyFile::load(&write(dir.path(), &two(), mode)).unwrap();
+    for mode in [0o600, 0o400, 0o640, 0o440] {
+        let dir = tempfile::tempdir().unwrap();
+        let path = write(dir.path(), &two(), mode);
+        take(&path, Step::Send(1)).unwrap();
+        assert_eq!(
+            path.metadata().unwrap().mode() & 0o077,
+            mode & 0o077,
+            "a rotation keeps the group's access"
+        );
     }
 }
 
