@@ -46,8 +46,8 @@ use electrode_replica::{Health, Probes};
 const TURN: Duration = Duration::from_secs(5);
 /// How long is looked whether it can be stopped.
 const LOOK: Duration = Duration::from_millis(500);
-/// Connections at a time; others wait.
-const CONNECTIONS_MAX: usize = 256;
+/// Connections at a time; others wait. They come out of the descriptors that the Redis listener leaves.
+const CONNECTIONS_MAX: usize = 64;
 /// Who has not asked by then makes room.
 const QUESTION: Duration = Duration::from_secs(5);
 /// Longest life of one.
