@@ -79,7 +79,7 @@ use self::scripts::Scripts;
 use crate::store::session::Group;
 use electrode_replica::node::local::LocalTransport;
 
-/// Descriptors for everything else.
+/// Descriptors for everything else: refused connections, those of the metrics listener, and at least half for the replica itself.
 const OTHER_DESCRIPTORS: u64 = 256;
 /// Connections beyond those that are told so in peace.
 const TURNED_AWAY_MAX: usize = 64;
@@ -185,6 +185,7 @@ async fn accept(
         group: Arc::new(group),
         transport,
         budget: connection::budget(limits.input_bytes),
+        pipeline_budget: connection::budget(limits.input_bytes),
         argument_bytes_max: limits.argument_bytes,
         room: Room::default(),
         closing,
@@ -279,6 +280,8 @@ struct Context {
     group: Arc<Group>,
     transport: Option<LocalTransport>,
     budget: Arc<Semaphore>,
+    /// Apart from `budget`, so that long pipelines do not block large requests.
+    pipeline_budget: Arc<Semaphore>,
     argument_bytes_max: usize,
     room: Room,
     closing: Arc<Closing>,
@@ -292,7 +295,8 @@ async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
     number: u64,
     _slot: OwnedSemaphorePermit,
 ) {
-    let Context { group, transport, budget, argument_bytes_max, room, closing, shared } = server;
+    let Context { group, transport, budget, pipeline_budget, argument_bytes_max, room, closing, shared } =
+        server;
     let remote = match Remote::open(group, shared.replica, room).await {
         Ok(remote) => match &transport {
             Some(transport) => remote.beside(shared.replica, transport),
@@ -309,6 +313,11 @@ async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
     let client = Client::new(Arc::clone(&shared), number);
     // A client that goes away, whenever it does, is no error.
     let connection = Connection::new(stream, client, Pipeline::new(remote), budget).with_closing(closing);
-    let _ = connection.with_socket(socket).with_arguments_of(argument_bytes_max).serve().await;
+    let _ = connection
+        .with_read_ahead(pipeline_budget)
+        .with_socket(socket)
+        .with_arguments_of(argument_bytes_max)
+        .serve()
+        .await;
     shared.clients.fetch_sub(1, Ordering::Relaxed);
 }

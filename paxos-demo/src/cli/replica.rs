@@ -55,7 +55,7 @@ pub struct ReplicaArgs {
     /// Maximum number of Redis connections; reduced if the file descriptor limit does not allow two per connection.
     #[arg(long, value_name = "N", default_value_t = CONNECTIONS_MAX as u32, value_parser = value_parser!(u32).range(1..=1_000_000))]
     pub resp_connections: u32,
-    /// Total buffer memory, in MiB, for partially received large Redis requests.
+    /// Total buffer memory, in MiB, for partially received large Redis requests, and as much again for long pipelines.
     #[arg(long, value_name = "MIB", default_value_t = (INPUT_BYTES_MAX >> 20) as u32, value_parser = value_parser!(u32).range(2..=65_536))]
     pub resp_buffers: u32,
     /// Maximum size, in bytes, of a Redis argument (a value, key or script).

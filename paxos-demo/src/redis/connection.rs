@@ -1,10 +1,11 @@
 //! One TCP connection: bytes in, requests in order, bytes out, all of it bounded.
 //!
-//! While a client's requests are executed, and while it does not read its replies, nothing more is read from
-//! it: TCP makes it wait. What it may hold here is a small buffer for free, and a part of a common budget
+//! While a client's requests are executed, nothing more is read from it unless its replies are stuck
+//! (`read_ahead`). What it may hold here is a small buffer for free, and a part of a common budget
 //! while it sends a longer request.
 
 mod dialogue;
+mod read_ahead;
 mod requests;
 mod watch;
 
@@ -17,6 +18,7 @@ pub use super::remote::{budget, permits};
 use super::transaction::Transaction;
 use super::wire::{self, Excess, Progress, ProtocolError, Reply};
 use bytes::{Buf, BufMut, BytesMut};
+use read_ahead::ReadAhead;
 use std::io;
 use std::os::fd::BorrowedFd;
 use std::sync::Arc;
@@ -40,6 +42,8 @@ pub const UNSENT_BYTES: u32 = 64 * 1024;
 /// Time for a client to notice that it was told good-bye, and what of it is passed over meanwhile.
 const PARTING_TIME: Duration = Duration::from_secs(1);
 const PARTING_BYTES: u64 = 16 << 20;
+/// Replies that may collect for the requests that were running when a pipeline was refused.
+const STUCK_OUTPUT_BYTES_MAX: usize = 4 << 20;
 /// No command has a longer name.
 const NAME_BYTES_MAX: usize = 64;
 
@@ -61,6 +65,7 @@ pub struct Connection<S = TcpStream> {
     room: usize,
     /// For what is beyond [`INPUT_BYTES`] of it.
     permits: Option<OwnedSemaphorePermit>,
+    read_ahead: ReadAhead,
     output: Vec<u8>,
     /// When a request that has begun must be there.
     deadline: Option<Instant>,
@@ -118,6 +123,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             progress: Progress::default(),
             room: INPUT_BYTES,
             permits: None,
+            read_ahead: ReadAhead::default(),
             output: Vec::new(),
             deadline: None,
             excess: None,
@@ -139,6 +145,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         Self { socket, ..self }
     }
 
+    /// Lets it buffer the requests of a client that does not read its replies yet.
+    pub(super) fn with_read_ahead(self, budget: Arc<Semaphore>) -> Self {
+        Self { read_ahead: ReadAhead::new(budget), ..self }
+    }
+
     /// Has it end when its server closes.
     pub(super) fn with_closing(self, closing: Arc<Closing>) -> Self {
         Self { closing, ..self }
@@ -153,6 +164,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 return Ok(());
             }
             drop(busy);
+            if self.read_ahead.is_exhausted() {
+                return Box::pin(self.refuse_pipeline()).await;
+            }
             if !self.make_room() {
                 let full = "ERR too many bytes are buffered by this server, try again later";
                 return self.give_up(if self.client.is_let_in() { full } else { NO_AUTH }).await;
@@ -165,7 +179,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             let room = self.room - self.input.len();
             // What was sent ahead should come in one piece.
             self.input.reserve(room.min(INPUT_BYTES));
-            if self.look_for_request().await {
+            if self.read_ahead.take(&mut self.input, room) || self.look_for_request().await {
                 continue;
             }
             let mut input = (&mut self.input).limit(room);
@@ -189,6 +203,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let input = std::mem::take(&mut self.input);
         let (mut taken, mut requests, mut name) = (0, 0, String::new());
         let end = loop {
+            if self.read_ahead.is_exhausted() {
+                break Taken::All;
+            }
             if let Some(excess) = &mut self.excess {
                 match excess.pass(&input[taken..]) {
                     Ok((passed, is_over)) => {
@@ -274,13 +291,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let mut until = |patience| {
             (Instant::now() + patience).min(*end.get_or_insert_with(|| Instant::now() + WRITE_TIME))
         };
-        let mut rest = &self.output[..];
-        while !rest.is_empty() {
-            rest = &rest[before(|| until(patience), self.stream.write(rest)).await?..];
+        let (mut written, mut is_flushed) = (0, false);
+        while !is_flushed && !self.read_ahead.is_exhausted() {
+            // What encrypts may have kept the end.
+            is_flushed = written == self.output.len();
+            let write =
+                self.read_ahead.write(&mut self.stream, &self.output[written..], self.client.is_let_in());
+            written += before(|| until(if is_flushed { WRITE_TIME } else { patience }), write).await?;
         }
-        // What encrypts may have kept the end.
-        before(|| until(WRITE_TIME), self.stream.flush()).await?;
-        self.output.clear();
+        self.output.drain(..written);
+        if self.output.len() > STUCK_OUTPUT_BYTES_MAX {
+            return Err(io::ErrorKind::OutOfMemory.into());
+        }
         self.output.shrink_to(INPUT_BYTES);
         Ok(())
     }

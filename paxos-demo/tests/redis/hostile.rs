@@ -136,7 +136,7 @@ fn replies_that_nobody_reads_do_not_pile_up() {
         assert_eq!(client.call(&["INCR", "n"]), format!(":{n}"));
     }
     let grown = memory_kib(&cluster).saturating_sub(before);
-    assert!(grown < 30_000, "{grown} KiB more");
+    assert!(grown < 30_000 + (INPUT_BYTES_MAX >> 10) as u64, "{grown} KiB more");
 }
 
 /// Clients ask for as much as there is room for and take none of it: others are served all the same.

@@ -105,6 +105,33 @@ fn requests_sent_ahead_are_answered_in_order() {
     assert!(client.is_closed());
 }
 
+/// Sends rounds of INCR, SET and GET before it reads any reply. Returns the number of INCRs that were executed.
+fn send_whole_pipeline(rounds: usize, value_bytes: usize) -> usize {
+    let (cluster, value) = (cluster(), "v".repeat(value_bytes));
+    let [mut client, mut other, _] = clients(&cluster);
+    let round =
+        [request(&[b"INCR", b"n"]), request(&[b"SET", b"k", value.as_bytes()]), request(&[b"GET", b"k"])];
+    client.send(&round.concat().repeat(rounds));
+    let replies: Vec<String> = (0..3 * rounds).map(|_| client.reply()).collect();
+    let expected = (1..).flat_map(|count| [format!(":{count}"), "+OK".into(), value.clone()]);
+    let executed = replies.iter().zip(expected).take_while(|(reply, expected)| *reply == expected).count();
+    assert!(
+        replies[executed..].iter().all(|reply| reply.starts_with("-ERR pipeline too long, not executed"))
+    );
+    assert_eq!(other.call(&["GET", "n"]), executed.div_ceil(3).to_string());
+    executed.div_ceil(3)
+}
+
+#[test]
+fn a_pipeline_may_be_sent_whole_before_any_reply_is_read() {
+    assert_eq!(send_whole_pipeline(2000, 10_000), 2000);
+}
+
+#[test]
+fn beyond_the_buffer_each_remaining_request_of_a_pipeline_is_refused() {
+    assert!(send_whole_pipeline(10_000, 10_000) < 10_000);
+}
+
 #[test]
 fn errors_are_redis_own_and_the_connection_goes_on() {
     let cluster = cluster();
@@ -147,17 +174,22 @@ fn a_request_that_no_leader_answers_is_unknown() {
 }
 
 #[test]
-fn more_connections_than_are_served_are_turned_away() {
+fn more_connections_than_are_served_are_turned_away_and_leave_the_replica_its_descriptors() {
     // As many as there are descriptors for.
     let temp = tempfile::tempdir().unwrap();
     let program = temp.path().join("with-few-descriptors");
-    let script = format!("#!/bin/sh\nulimit -n 600\nexec '{}' \"$@\"\n", common::program().display());
+    // The fifth argument is the replica's ID.
+    let metrics_port = free_ports(3);
+    let script = format!(
+        "#!/bin/sh\nulimit -n 600\nexec '{}' \"$@\" --metrics 127.0.0.1:$(({metrics_port} + $5))\n",
+        common::program().display()
+    );
     std::fs::write(&program, script).unwrap();
     std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755)).unwrap();
     let mut spec = spec();
     spec.program = program;
-    let cluster = common::start(spec);
-    let address = cluster.resp_address(0).unwrap();
+    let mut cluster = common::start(spec);
+    let address = cluster.resp_address(1).unwrap();
     let info = Redis::connect(address).call(&["INFO", "clients"]);
     let max = info.lines().find_map(|line| line.strip_prefix("maxclients:")).unwrap().parse().unwrap();
     assert_eq!(max, (600 - 256) / 2);
@@ -172,6 +204,16 @@ fn more_connections_than_are_served_are_turned_away() {
     extra.send(&request(&[b"PING"]));
     assert_eq!(extra.reply(), "-ERR max number of clients reached");
     assert!(extra.is_closed());
+
+    // A view change writes files.
+    let (metrics, timeout) =
+        (([127, 0, 0, 1], metrics_port + 1).into(), std::time::Duration::from_millis(1500));
+    let _idle: Vec<_> =
+        (0..256).map_while(|_| std::net::TcpStream::connect_timeout(&metrics, timeout).ok()).collect();
+    cluster.kill(0).unwrap();
+    common::wait_for("a new leader", || (clients[0].call(&["SET", "k", "v"]) == "+OK").then_some(()));
+    let open = std::fs::read_dir(format!("/proc/{}/fd", cluster.pid(1).unwrap())).unwrap().count();
+    assert!(open < 500, "{open} of 600 descriptors are open");
     clients.truncate(max / 2);
     common::wait_for("a free connection", served);
 }
