@@ -118,6 +118,10 @@ fn send_whole_pipeline(rounds: usize, value_bytes: usize) -> usize {
     assert!(
         replies[executed..].iter().all(|reply| reply.starts_with("-ERR pipeline too long, not executed"))
     );
+    if executed < replies.len() {
+        client.send(&request(&[b"PING"]));
+        assert!(client.is_closed());
+    }
     assert_eq!(other.call(&["GET", "n"]), executed.div_ceil(3).to_string());
     executed.div_ceil(3)
 }

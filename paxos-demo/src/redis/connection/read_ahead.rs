@@ -13,7 +13,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::sleep;
 
-use super::{Connection, INPUT_BYTES, PARTING_TIME, WRITE_TIME, permits};
+use super::{Connection, INPUT_BYTES, PARTING_TIME, WRITE_TIME, part, permits};
 use crate::redis::wire::{self, Progress, ProtocolError};
 
 /// A client that reads its replies rarely pauses for this long.
@@ -21,7 +21,7 @@ const READ_AHEAD_AFTER: Duration = Duration::from_millis(20);
 /// The same for a client whose requests have exhausted the budget.
 const REFUSE_AFTER: Duration = Duration::from_secs(1);
 const REFUSAL: &[u8] =
-    b"-ERR pipeline too long, not executed: read replies while sending, or raise --resp-buffers\r\n";
+    b"-ERR pipeline too long, not executed: send shorter pipelines, or raise --resp-buffers\r\n";
 
 #[derive(Default)]
 pub(super) struct ReadAhead {
@@ -98,8 +98,9 @@ impl ReadAhead {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
-    /// Answers every further request with an error, until the client has all replies and is quiet.
+    /// Answers every further request with an error, until the client is quiet.
     /// The connection must end then, because a refused MULTI or SELECT would change the meaning of later requests.
+    /// The last error goes out with the close, so that the client cannot reuse the connection in between.
     pub(super) async fn refuse_pipeline(&mut self) -> io::Result<()> {
         let (mut refused, mut written, mut is_flushed, mut is_open) = (0, 0, false, true);
         // The parser then skips all arguments instead of buffering them.
@@ -110,8 +111,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 tokio::task::coop::consume_budget().await;
                 continue;
             }
-            if written == self.output.len() && refused > 0 {
-                let count = refused.min(INPUT_BYTES / REFUSAL.len());
+            if written == self.output.len() && refused > 1 {
+                let count = (refused - 1).min(INPUT_BYTES / REFUSAL.len());
                 (self.output, written, refused, is_flushed) =
                     (REFUSAL.repeat(count), 0, refused - count, false);
             }
@@ -123,9 +124,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                     is_flushed = written == self.output.len();
                     written += bytes?;
                 }
-                () = sleep(if is_flushed { PARTING_TIME } else { WRITE_TIME }) => return Ok(()),
+                () = sleep(if is_flushed { PARTING_TIME } else { WRITE_TIME }) => break,
             }
         }
+        if is_flushed {
+            tokio::time::timeout(WRITE_TIME, self.stream.write_all(&REFUSAL.repeat(refused))).await??;
+        }
+        part(&mut self.stream).await;
+        Ok(())
     }
 
     /// Removes the requests from the input, and counts them.
