@@ -23,7 +23,7 @@ use crate::harness::{Frontend, Progress, Result, member_of, send_in_order};
 const MESSAGE_OVERHEAD_BYTES: usize = 80;
 /// The log is trimmed whenever it has grown by so many entries.
 const TRIM_ENTRIES: usize = 1024;
-/// Entries that a follower applies between two looks at the clock.
+/// Entries that a follower applies between two readings of the clock.
 const STEP_ENTRIES: u64 = 16;
 /// A follower that had more entries in one turn is falling behind, and keeps its CPU in the next: its kernel's log must not fill.
 const BEHIND_ENTRIES: u64 = 2048;

@@ -34,7 +34,7 @@ pub(super) struct Network {
     forwarded_at: Option<Instant>,
     /// The members to which a snapshot is on its way.
     snapshots: Vec<(ReplicaId, u64)>,
-    /// The other `MsgAppend`s. Dropping them would make raft-rs read its whole window again.
+    /// The `MsgAppend`s that wait for room in the transport. Dropping them would make raft-rs read its whole window again.
     appends: BTreeMap<ReplicaId, VecDeque<Message>>,
     /// The term and index of the last `MsgAppend` for each member.
     last_appends: BTreeMap<ReplicaId, (u64, u64)>,
