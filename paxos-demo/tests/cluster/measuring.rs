@@ -97,7 +97,8 @@ fn bench_shows_what_a_disk_costs_and_where_the_leader_is() {
     assert!(kernel.chars().all(|c| c.is_ascii_digit() || c == '.'), "{kernel}");
     for run in &report.runs {
         assert!(run.leader_user_us_per_request <= run.leader_cpu_us_per_request, "{run:?}");
-        assert!(run.leader_cpu_us_per_request > 0.0, "{run:?}");
+        // The kernel reports CPU time in ticks of 10 ms, which a few requests may not fill.
+        assert!(run.leader_cpu_us_per_request > 0.0 || run.requests < 2000, "{run:?}");
     }
     assert!(stdout(&output).contains("vs memory"), "{}", stdout(&output));
 }
