@@ -5,8 +5,7 @@
 //! ([`paxos_demo::linearize::number`]). Now and then a client writes a key of its own and never again; at the
 //! end of the run it must be there.
 
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BinaryHeap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::UdpSocket;
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
@@ -118,8 +117,8 @@ struct Run {
     groups: [Group; 2],
     clients: Vec<Client>,
     by_id: HashMap<u64, usize>,
-    /// When to look after a client.
-    timers: BinaryHeap<Reverse<(Instant, usize)>>,
+    /// When to look after a client. An outdated timer merges with the current one, so they do not accumulate.
+    timers: BTreeSet<(Instant, usize)>,
     pause: Duration,
     keys: [(Key, u32); KEYS],
     fresh: Key,
@@ -144,7 +143,7 @@ impl Run {
         let clients: Vec<_> = (0..clients).map(client).collect();
         Self {
             by_id: clients.iter().enumerate().map(|(i, c)| (c.session.id(), i)).collect(),
-            timers: (0..clients.len()).map(|i| Reverse((now, i))).collect(),
+            timers: (0..clients.len()).map(|i| (now, i)).collect(),
             socket,
             rows: Rows::default(),
             groups,
@@ -171,14 +170,14 @@ impl Run {
                 return;
             }
             let now = Instant::now();
-            while self.timers.peek().is_some_and(|Reverse((at, _))| *at <= now) {
-                let Some(Reverse((_, i))) = self.timers.pop() else { break };
+            while self.timers.first().is_some_and(|(at, _)| *at <= now) {
+                let Some((_, i)) = self.timers.pop_first() else { break };
                 self.on_time(i, now, stopping);
             }
             let members = self.groups[0].members();
             self.rows
                 .send(&self.groups[0], now, |member, row| drop(self.socket.send_to(row, members[member])));
-            let until = self.timers.peek().map_or(now, |Reverse((at, _))| *at);
+            let until = self.timers.first().map_or(now, |(at, _)| *at);
             self.wait(until.saturating_duration_since(now).min(Duration::from_millis(20)));
         }
     }
@@ -250,7 +249,7 @@ impl Run {
                 let _ = self.socket.send_to(packet, self.groups[0].members()[session.target()]);
             }
         }
-        self.timers.push(Reverse((session.resend_at(), i)));
+        self.timers.insert((session.resend_at(), i));
     }
 
     fn on_datagram(&mut self, datagram: &[u8]) {
@@ -284,7 +283,7 @@ impl Run {
                 self.by_id.insert(self.clients[i].session.id(), i);
                 self.send(i);
             }
-            Step::Wait(until) => self.timers.push(Reverse((until, i))),
+            Step::Wait(until) => _ = self.timers.insert((until, i)),
             Step::Failed(RequestError::TryAgain { .. } | RequestError::Full) => {
                 // The promise that nothing was applied is believed here: a write that shows all the same is
                 // a number from nowhere.
@@ -328,7 +327,7 @@ impl Run {
     fn rest(&mut self, i: usize) {
         self.by_id.retain(|_, of| *of != i);
         self.by_id.insert(self.clients[i].session.id(), i);
-        self.timers.push(Reverse((Instant::now() + self.pause, i)));
+        self.timers.insert((Instant::now() + self.pause, i));
     }
 }
 
