@@ -86,6 +86,16 @@ pub struct Transport {
     has_failed: bool,
 }
 
+/// Adds the setting to an error about the pinned log at `log`.
+fn name_pin_dir(mut error: Error, log: &std::path::Path) -> Error {
+    if let Error::Unavailable { reason, hint } = &mut error
+        && reason.contains(&*log.to_string_lossy())
+    {
+        hint.insert_str(0, "set `pin_dir` to a writable directory on a BPF file system. For the default, ");
+    }
+    error
+}
+
 impl Transport {
     /// Opens the directory and the endpoint. [`Self::next_record`] then returns the records that the previous process acknowledged
     /// and may not have persisted. Append them before you vote.
@@ -103,7 +113,9 @@ impl Transport {
         let acks = if durability == Durability::Synced { Acks::ByCaller } else { Acks::OnReceipt };
         let config = EndpointConfig { acks, incarnation, peer_incarnation: 0, ..config.endpoint };
         let endpoint = match directory.pinned_log() {
-            Some(log) => Endpoint::open_with_pinned_log(config, log)?,
+            Some(log) => {
+                Endpoint::open_with_pinned_log(config, log).map_err(|error| name_pin_dir(error, log))?
+            }
             None => Endpoint::open(config)?,
         };
         Ok(Self {

@@ -256,6 +256,17 @@ fn mistakes_are_named() {
 }
 
 #[test]
+fn an_unusable_pin_dir_is_named() {
+    let Some(mut group) = Group::over_ebpf(Acks::Kernel) else { return };
+    let storage = group.crash(2);
+    for pin_dir in [group.dir.path().join("not-bpffs"), "/dev/null/pins".into()] {
+        let config = Config { pin_dir: pin_dir.clone(), ..group.config(2) };
+        let error = group.open(2, storage.clone(), config).err().expect("it cannot pin").to_string();
+        assert!(error.contains("`pin_dir`") && error.contains(pin_dir.to_str().unwrap()), "{error}");
+    }
+}
+
+#[test]
 fn a_node_whose_directory_fails_stops() {
     let mut group = Group::over_udp(Acks::Kernel);
     std::fs::remove_dir_all(group.config(2).dir).unwrap();
