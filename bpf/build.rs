@@ -11,8 +11,8 @@ const OBJECTS: [(&str, &str); 2] =
 fn main() {
     let out = PathBuf::from(env::var_os("OUT_DIR").expect("cargo sets OUT_DIR"));
     // Debian keeps <asm/types.h> in the multiarch folder, which the bpf target does not search.
-    let arch = env::var("CARGO_CFG_TARGET_ARCH").expect("cargo sets CARGO_CFG_TARGET_ARCH");
-    let multiarch = format!("/usr/include/{arch}-linux-gnu");
+    // The host's also serves a cross build, because the programs only use fixed-size types from it.
+    let multiarch = format!("/usr/include/{}-linux-gnu", env::consts::ARCH);
     for (source, skeleton) in OBJECTS {
         let result = SkeletonBuilder::new()
             .source(source)

@@ -4,6 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use crate::sys::{CLOCK_AWAKE, CLOCK_WITH_SLEEP};
+
 /// A yield that takes longer has let somebody else run.
 const YIELD_CONTENDED: Duration = Duration::from_micros(5);
 
@@ -15,32 +17,32 @@ pub const COARSE_LAG_NS: u64 = 25_000_000;
 
 /// CLOCK_MONOTONIC in nanoseconds.
 pub fn monotonic_ns() -> u64 {
-    read(libc::CLOCK_MONOTONIC)
+    read(CLOCK_AWAKE)
 }
 
 /// CLOCK_BOOTTIME in nanoseconds: it goes on while the machine sleeps.
 pub fn boot_ns() -> u64 {
-    read(libc::CLOCK_BOOTTIME)
+    read(CLOCK_WITH_SLEEP)
 }
 
 /// Whether this process sees another CLOCK_MONOTONIC than the kernel's programs, as it does in some time namespaces.
-#[cfg(feature = "ebpf")]
+#[cfg(ebpf)]
 pub fn is_shifted() -> bool {
     offsets().is_some_and(|offsets| shifts(&offsets, "monotonic"))
 }
 
 /// The same of CLOCK_BOOTTIME.
-#[cfg(feature = "ebpf")]
+#[cfg(ebpf)]
 pub fn is_boot_shifted() -> bool {
     offsets().is_some_and(|offsets| shifts(&offsets, "boottime"))
 }
 
-#[cfg(feature = "ebpf")]
+#[cfg(ebpf)]
 fn offsets() -> Option<String> {
     std::fs::read_to_string("/proc/self/timens_offsets").ok()
 }
 
-#[cfg(any(feature = "ebpf", test))]
+#[cfg(any(ebpf, test))]
 fn shifts(offsets: &str, clock: &str) -> bool {
     let line = offsets.lines().find_map(|line| line.strip_prefix(clock));
     line.is_some_and(|line| line.split_whitespace().any(|number| number != "0"))

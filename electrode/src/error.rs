@@ -117,6 +117,9 @@ fn bind_hint(source: &io::Error) -> &'static str {
              replica drops before it binds, even as root: choose another port"
         }
         io::ErrorKind::AddrInUse => "is another replica running there?",
+        io::ErrorKind::AddrNotAvailable if cfg!(target_os = "macos") => {
+            "the address is not on this host; on macOS, local members share 127.0.0.1 and differ by port"
+        }
         io::ErrorKind::AddrNotAvailable => {
             "the address is not on this host, or it is a duplicate IPv6 address (`ip address` shows \
              dadfailed)"

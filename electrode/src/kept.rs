@@ -17,17 +17,17 @@ pub const DIR: &str = "/sys/fs/bpf/electrode";
 
 /// Whether [`DIR`] can be made: whether the machine has mounted a BPF file system there.
 pub fn has_place() -> bool {
-    #[cfg(feature = "ebpf")]
+    #[cfg(ebpf)]
     return Path::new(DIR).parent().is_some_and(crate::backend::ebpf::kept::is_bpf);
-    #[cfg(not(feature = "ebpf"))]
+    #[cfg(not(ebpf))]
     false
 }
 
 /// Checks that a log can be pinned at `log`.
 pub(crate) fn check(log: &Path) -> Result<()> {
-    #[cfg(feature = "ebpf")]
+    #[cfg(ebpf)]
     return crate::backend::ebpf::kept::check(log);
-    #[cfg(not(feature = "ebpf"))]
+    #[cfg(not(ebpf))]
     {
         let _ = log;
         Ok(())
@@ -55,9 +55,9 @@ pub fn list() -> Result<Vec<KeptLog>> {
     let mut logs = Vec::new();
     for entry in entries {
         let path = entry.map_err(Error::io("listing the pinned logs"))?.path();
-        #[cfg(feature = "ebpf")]
+        #[cfg(ebpf)]
         let in_use = crate::backend::ebpf::kept::is_in_use(&path);
-        #[cfg(not(feature = "ebpf"))]
+        #[cfg(not(ebpf))]
         let in_use = false;
         logs.push(KeptLog { path, in_use });
     }
@@ -71,9 +71,9 @@ pub fn list() -> Result<Vec<KeptLog>> {
 ///
 /// False if the log is not there, or not the continuation of what was kept: then nobody knows any more what was acknowledged.
 pub fn take(log: &Path, from: OpNumber, view: View, f: &mut dyn FnMut(Event<'_>)) -> Result<bool> {
-    #[cfg(feature = "ebpf")]
+    #[cfg(ebpf)]
     return crate::backend::ebpf::kept::take(log, from, view, &mut |logged| f(logged.into()));
-    #[cfg(not(feature = "ebpf"))]
+    #[cfg(not(ebpf))]
     {
         let _ = (log, from, view, f);
         Ok(false)
@@ -82,9 +82,9 @@ pub fn take(log: &Path, from: OpNumber, view: View, f: &mut dyn FnMut(Event<'_>)
 
 /// Removes a log. One that is not there is no error.
 pub fn remove(log: &Path) -> Result<()> {
-    #[cfg(feature = "ebpf")]
+    #[cfg(ebpf)]
     return crate::backend::ebpf::kept::remove(log);
-    #[cfg(not(feature = "ebpf"))]
+    #[cfg(not(ebpf))]
     {
         let _ = log;
         Ok(())

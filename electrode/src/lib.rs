@@ -106,13 +106,15 @@ pub mod endpoint;
 pub mod transport;
 pub mod types;
 
+#[cfg(target_os = "linux")]
 pub mod inspect;
 pub mod kept;
 pub mod privileges;
+#[cfg(target_os = "linux")]
 pub mod probe;
 
 pub mod auth;
-#[cfg(feature = "fabric")]
+#[cfg(all(feature = "fabric", target_os = "linux"))]
 pub mod fabric;
 pub mod flow;
 pub mod quorum;
@@ -131,15 +133,17 @@ pub mod model;
 #[doc(hidden)]
 pub mod rules;
 #[doc(hidden)]
+pub mod sys;
+#[doc(hidden)]
 pub mod wire;
 #[doc(hidden)]
 pub mod words;
 
-#[cfg(feature = "ebpf")]
+#[cfg(ebpf)]
 mod attach;
 mod backend;
 mod error;
-#[cfg(feature = "ebpf")]
+#[cfg(ebpf)]
 mod libbpf;
 mod net;
 #[cfg(feature = "simulation")]
@@ -149,16 +153,18 @@ mod stats;
 
 #[doc(inline)]
 pub use abi::{MEMBERS_MAX, Verdict};
-#[cfg(feature = "ebpf")]
+#[cfg(ebpf)]
 #[doc(hidden)]
 pub use attach::{PassStub, attach_pass_stub};
 #[cfg(feature = "tokio")]
 pub use endpoint::AsyncEndpoint;
 pub use endpoint::{Choice, Endpoint, Event, Keeping, Patience, Round};
 pub use error::{Error, Result};
+#[cfg(target_os = "linux")]
+pub use net::Direction;
 #[doc(hidden)]
 pub use net::socket::control as udp_offload;
-pub use net::{Direction, Interface, SocketStats, XdpMode, XdpProgram};
+pub use net::{Interface, SocketStats, XdpMode, XdpProgram};
 pub use stats::{Stats, Traffic};
 #[doc(inline)]
 pub use words::GateState;

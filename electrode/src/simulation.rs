@@ -1,6 +1,6 @@
 //! What a simulation replaces: network, kernel programs, clock. For this project's own tests; no stable interface.
 
-#[cfg(feature = "ebpf")]
+#[cfg(ebpf)]
 pub use crate::backend::ebpf::test_run::{Bytecode, TestHook, TestRunError, outcome};
 pub use crate::backend::{Answering, FastPath, Heard, Logged, Opening, RoundSlot, Wake};
 pub use crate::clock::Clock;
@@ -9,5 +9,5 @@ pub use crate::net::socket::Transport;
 
 /// Whether kernel programs can be loaded by this process, and if not, why.
 pub fn kernel_programs() -> crate::Result<()> {
-    crate::probe::missing().map_or(Ok(()), Err)
+    crate::sys::ebpf_obstacle().map_or(Ok(()), Err)
 }

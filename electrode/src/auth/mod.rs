@@ -93,7 +93,7 @@ impl Key {
     }
 
     /// The secret as the programs have it.
-    #[cfg(feature = "ebpf")]
+    #[cfg(ebpf)]
     pub(crate) fn words(&self) -> [u64; 2] {
         let (words, _) = self.secret.as_chunks::<8>();
         [u64::from_le_bytes(words[0]), u64::from_le_bytes(words[1])]

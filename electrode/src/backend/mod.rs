@@ -3,9 +3,9 @@
 //! The endpoint holds the user-space half of every rule (follower.rs, leader.rs) and works without any
 //! help; a fast path takes packets off it. `udp` takes none.
 
-#[cfg(feature = "ebpf")]
+#[cfg(ebpf)]
 pub(crate) mod ebpf;
-#[cfg(any(feature = "ebpf", test))]
+#[cfg(any(ebpf, test))]
 mod shared;
 pub(crate) mod udp;
 #[cfg(test)]
@@ -26,7 +26,7 @@ use crate::words::GateState;
 /// How the gate is opened (U6).
 #[derive(Copy, Clone, Debug)]
 #[cfg_attr(
-    not(any(feature = "ebpf", feature = "simulation", test)),
+    not(any(ebpf, feature = "simulation", test)),
     expect(dead_code, reason = "sockets need nothing of it")
 )]
 pub struct Opening {
@@ -75,7 +75,7 @@ pub struct Logged<'a> {
 /// A round as the kernel counts it (L1).
 #[derive(Copy, Clone, Debug)]
 #[cfg_attr(
-    not(any(feature = "ebpf", feature = "simulation", test)),
+    not(any(ebpf, feature = "simulation", test)),
     expect(dead_code, reason = "sockets need nothing of it")
 )]
 pub struct RoundSlot {

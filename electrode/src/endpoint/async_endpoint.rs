@@ -1,16 +1,15 @@
 //! An endpoint that a task waits for: arms the doorbells before it sleeps and disarms them after, however it wakes.
 
 use std::ops::{Deref, DerefMut};
-use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::time::Duration;
 
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::task::coop::consume_budget;
 
-use super::wait::epoll_wait;
 use super::{Endpoint, Patience};
 use crate::error::{Error, Result};
+use crate::sys::Poller;
 
 /// An [`Endpoint`] for tokio (feature `tokio`). It has the same methods, but [`wait`](AsyncEndpoint::wait)
 /// suspends the task instead of blocking the thread.
@@ -56,7 +55,7 @@ use crate::error::{Error, Result};
 pub struct AsyncEndpoint {
     /// The endpoint's readiness, under a descriptor of its own: that of the endpoint may be closed by whoever puts
     /// another one in its place.
-    readiness: AsyncFd<OwnedFd>,
+    readiness: AsyncFd<Poller>,
     endpoint: Endpoint,
 }
 
@@ -71,8 +70,8 @@ impl AsyncEndpoint {
     ///
     /// Panics outside a runtime, or in one without `enable_io`.
     pub fn new(endpoint: Endpoint) -> Result<Self> {
-        let fd = endpoint.as_fd().try_clone_to_owned().map_err(Error::io("dup"))?;
-        // SAFETY: an `OwnedFd` is open, and the same one, for as long as it lives; nobody else gets at this one.
+        let fd = endpoint.poller().try_clone().map_err(Error::io("dup"))?;
+        // SAFETY: a poller's descriptor is open, and the same one, for as long as it lives; nobody else gets at this one.
         let registered = unsafe { AsyncFd::register_with_interest(fd, Interest::READABLE) };
         let readiness = registered.map_err(|e| Error::io("registering with tokio")(e.into()))?;
         Ok(Self { readiness, endpoint })
@@ -104,8 +103,7 @@ impl AsyncEndpoint {
             let mut ready = self.readiness.readable().await.map_err(Error::io("waiting with tokio"))?;
             // Tokio hears of changes only, and remembers "readable" until it is told otherwise. Told so while a
             // datagram is still there it would sleep over it; never told so it would not sleep again.
-            let fd = self.readiness.as_raw_fd();
-            if epoll_wait(fd, Duration::ZERO).map_err(Error::io("epoll_wait"))? > 0 {
+            if self.readiness.get_ref().wait(Duration::ZERO).map_err(Error::io("waiting for events"))? > 0 {
                 return Ok(());
             }
             ready.clear_ready();

@@ -20,7 +20,6 @@ mod sender;
 mod wait;
 
 use std::net::SocketAddr;
-use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 #[cfg(feature = "tokio")]
@@ -45,6 +44,7 @@ use crate::config::EndpointConfig;
 use crate::error::{Error, Result};
 use crate::net::socket::BatchSocket;
 use crate::stats::Stats;
+use crate::sys::Poller;
 use crate::types::{OpNumber, ReplicaId, ReplicaSet, View};
 use crate::words::GateState;
 
@@ -208,7 +208,7 @@ pub struct Endpoint {
     path: Box<dyn FastPath>,
     choice: Choice,
     /// What [`Endpoint::wait`] waits for; nothing in a simulation.
-    wait: Option<OwnedFd>,
+    wait: Option<Poller>,
     clock: Clock,
     /// Rules broken on purpose; none but in a simulation.
     plants: Plants,

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -11,17 +11,18 @@ use socket2::Socket;
 
 use super::{Endpoint, GateControl, Leader, PathMonitor, Plants, ReadCache, Receiver, Sender};
 use crate::backend::FastPath;
-#[cfg(feature = "ebpf")]
+#[cfg(ebpf)]
 use crate::backend::ebpf::earlier_filters_end_ns;
 use crate::backend::udp::{Udp, multicast_group};
 use crate::clock::Clock;
 use crate::config::{Backend, EndpointConfig, UdpSend};
 use crate::error::{Error, Result};
-#[cfg(feature = "ebpf")]
+#[cfg(ebpf)]
 use crate::net::Netlink;
 use crate::net::socket::{BatchSocket, Calls};
 use crate::net::{Interface, holders, joins_received};
 use crate::stats::Stats;
+use crate::sys::Poller;
 
 /// The backend and hook that an endpoint uses.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -115,10 +116,12 @@ impl Endpoint {
             socket.take_joined();
             group_socket.iter_mut().for_each(BatchSocket::take_joined);
         }
-        let wait = readiness(
-            [Some(socket.as_fd()), group_socket.as_ref().map(AsFd::as_fd), path.bell()].into_iter().flatten(),
-        )
-        .map_err(Error::io("epoll"))?;
+        let wait = Poller::new().map_err(Error::io("creating a poller"))?;
+        for source in
+            [Some(socket.as_fd()), group_socket.as_ref().map(AsFd::as_fd), path.bell()].into_iter().flatten()
+        {
+            wait.add(source).map_err(Error::io("watching a descriptor"))?;
+        }
 
         let mut endpoint = Self::closed(config, payload_bytes_max, socket, path, choice);
         endpoint.monitor = monitor;
@@ -215,7 +218,7 @@ impl Interface {
         let ip = config.addr().ip();
         match Self::find(ip, config.interface.as_deref())? {
             // An address that others reach on a device that leads nowhere, as hosts have it that announce theirs by BGP.
-            #[cfg(feature = "ebpf")]
+            #[cfg(ebpf)]
             lo if lo.leads_nowhere() && config.interface.is_none() && !ip.is_loopback() => {
                 Ok(way_out(config)?.unwrap_or(lo))
             }
@@ -225,7 +228,7 @@ impl Interface {
 }
 
 /// The interface by which the other members are reached.
-#[cfg(feature = "ebpf")]
+#[cfg(ebpf)]
 fn way_out(config: &EndpointConfig) -> Result<Option<Interface>> {
     let mut netlink = Netlink::open().map_err(Error::io("netlink socket"))?;
     let mut ways = config.peers().iter().filter_map(|peer| {
@@ -244,7 +247,7 @@ pub(super) fn may_take_joined(hook: &str, device_joins: bool) -> bool {
 }
 
 /// A build without the kernel fast path cannot look for them.
-#[cfg(not(feature = "ebpf"))]
+#[cfg(not(ebpf))]
 fn earlier_filters_end_ns() -> u64 {
     0
 }
@@ -260,7 +263,7 @@ fn udp(
     Ok((Box::new(Udp { multicast }), choice))
 }
 
-#[cfg(feature = "ebpf")]
+#[cfg(ebpf)]
 fn ebpf(
     config: &EndpointConfig,
     interface: &Interface,
@@ -286,7 +289,7 @@ fn ebpf(
         let reason = format!("{} is not an Ethernet interface", interface.name);
         return Err(unavailable(reason, "use an Ethernet-like interface, or backend udp"));
     }
-    if let Some(missing) = crate::probe::missing() {
+    if let Some(missing) = crate::sys::ebpf_obstacle() {
         return Err(missing);
     }
     if crate::clock::is_shifted() {
@@ -309,7 +312,7 @@ fn ebpf(
     Ok((Box::new(ebpf), choice))
 }
 
-#[cfg(not(feature = "ebpf"))]
+#[cfg(not(ebpf))]
 fn ebpf(
     _: &EndpointConfig,
     _: &Interface,
@@ -317,7 +320,7 @@ fn ebpf(
     _: usize,
     _: impl FnOnce() -> Result<()>,
 ) -> Result<(Box<dyn FastPath>, Choice)> {
-    Err(crate::probe::missing().expect("a build without kernel programs misses them"))
+    Err(crate::sys::ebpf_obstacle().expect("a build without kernel programs misses them"))
 }
 
 /// Multicast leaves by the endpoint's interface, far enough, and does not come back.
@@ -379,37 +382,12 @@ fn join_group(config: &EndpointConfig, interface: &Interface, unicast: &BatchSoc
     Ok(group)
 }
 
-/// One descriptor for all that can become readable.
-fn readiness<'a>(sources: impl Iterator<Item = BorrowedFd<'a>>) -> io::Result<OwnedFd> {
-    // SAFETY: no preconditions; the result is checked.
-    let epoll = unsafe { libc::epoll_create1(libc::EPOLL_CLOEXEC) };
-    if epoll < 0 {
-        return Err(io::Error::last_os_error());
-    }
-    // SAFETY: a descriptor that was just made and that nobody else owns.
-    let epoll = unsafe { OwnedFd::from_raw_fd(epoll) };
-    for source in sources {
-        watch(&epoll, source)?;
-    }
-    Ok(epoll)
-}
-
-/// Adds a descriptor to those that wake.
-pub(super) fn watch(epoll: &OwnedFd, source: BorrowedFd<'_>) -> io::Result<()> {
-    let mut event = libc::epoll_event { events: libc::EPOLLIN as u32, u64: 0 };
-    // SAFETY: two open descriptors and an initialised event.
-    let added = unsafe {
-        libc::epoll_ctl(epoll.as_raw_fd(), libc::EPOLL_CTL_ADD, source.as_raw_fd(), &raw mut event)
-    };
-    if added < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::config::Hook;
 
-    #[cfg(all(feature = "fabric", feature = "ebpf"))]
+    #[cfg(all(feature = "fabric", ebpf))]
     #[test]
     fn a_nic_gets_native_xdp_only_on_request() {
         use crate::fabric::{Fabric, FabricConfig};

@@ -8,6 +8,7 @@ use super::Endpoint;
 use crate::backend::Wake;
 use crate::clock::gave_way;
 use crate::error::{Error, Result};
+use crate::sys::Poller;
 use crate::words::GateState;
 
 /// Events since the last sleep that still are a dialogue, where one follows the other. Where processes acknowledge looking pays for no more: under load
@@ -36,7 +37,11 @@ impl Endpoint {
     ///
     /// Panics in a simulation, which has no descriptors.
     pub fn fd(&self) -> BorrowedFd<'_> {
-        self.wait.as_ref().expect("a simulated endpoint has no descriptor").as_fd()
+        self.poller().as_fd()
+    }
+
+    pub(super) fn poller(&self) -> &Poller {
+        self.wait.as_ref().expect("a simulated endpoint has no descriptor")
     }
 
     /// Makes [`Endpoint::wait`] also return when `fd` is readable. Keep `fd` open as long as the endpoint,
@@ -44,10 +49,10 @@ impl Endpoint {
     ///
     /// # Errors
     ///
-    /// [`Error::Io`] if `fd` cannot be added to the epoll set.
+    /// [`Error::Io`] if `fd` cannot be added to the epoll set or kqueue.
     pub fn wake_on(&mut self, fd: BorrowedFd<'_>) -> Result<()> {
         let Some(wait) = &self.wait else { return Ok(()) };
-        super::open::watch(wait, fd).map_err(Error::io("epoll_ctl"))
+        wait.add(fd).map_err(Error::io("watching a descriptor"))
     }
 
     /// Arms the doorbells before you wait on [`Endpoint::fd`]. Returns `false`, with nothing armed, if events
@@ -116,14 +121,13 @@ impl Endpoint {
         if time.is_zero() || !pays || self.gate.state() == GateState::Follow {
             return false;
         }
-        let fd = self.fd().as_raw_fd();
         let since = Instant::now();
         loop {
             if self.has_quorum() {
                 return true;
             }
             self.stats.waits += 1;
-            if epoll_wait(fd, Duration::ZERO).is_ok_and(|ready| ready > 0) {
+            if self.poller().wait(Duration::ZERO).is_ok_and(|ready| ready > 0) {
                 return true;
             }
             // Somebody else had work for this CPU: looking on would take it away from them.
@@ -168,12 +172,11 @@ impl Endpoint {
         if !self.prepare_to_sleep(timeout, patience)? {
             return Ok(());
         }
-        let fd = self.fd().as_raw_fd();
-        let result = epoll_wait(fd, timeout);
+        let result = self.poller().wait(timeout);
         self.stats.waits += 1;
         self.wake_up();
         match result {
-            Err(e) if e.kind() != io::ErrorKind::Interrupted => Err(Error::io("epoll_wait")(e)),
+            Err(e) if e.kind() != io::ErrorKind::Interrupted => Err(Error::io("waiting for events")(e)),
             _ => Ok(()),
         }
     }
@@ -195,77 +198,5 @@ impl AsFd for Endpoint {
 impl AsRawFd for Endpoint {
     fn as_raw_fd(&self) -> RawFd {
         self.fd().as_raw_fd()
-    }
-}
-
-/// How many sources are ready, 0 after `timeout`.
-pub(super) fn epoll_wait(fd: i32, timeout: Duration) -> io::Result<usize> {
-    // SAFETY: all-zero is a valid epoll_event.
-    let mut events: [libc::epoll_event; 4] = unsafe { std::mem::zeroed() };
-    let spec = libc::timespec {
-        tv_sec: timeout.as_secs() as libc::time_t,
-        tv_nsec: libc::c_long::from(timeout.subsec_nanos()),
-    };
-    // epoll_pwait2 has nanoseconds (Linux 5.11). Older kernels do not know it, and older container runtimes do not allow it.
-    // SAFETY: pointers to initialised values, no signal mask.
-    let n = unsafe {
-        libc::syscall(
-            libc::SYS_epoll_pwait2,
-            fd,
-            events.as_mut_ptr(),
-            events.len() as libc::c_int,
-            &raw const spec,
-            std::ptr::null::<libc::sigset_t>(),
-            0usize,
-        )
-    };
-    if n >= 0 {
-        return Ok(n as usize);
-    }
-    let error = io::Error::last_os_error();
-    if !matches!(error.raw_os_error(), Some(libc::ENOSYS | libc::EPERM)) {
-        return Err(error);
-    }
-    let ms = timeout.as_micros().div_ceil(1000).min(i32::MAX as u128) as i32;
-    // SAFETY: as above.
-    let n = unsafe { libc::epoll_wait(fd, events.as_mut_ptr(), events.len() as i32, ms) };
-    if n < 0 { Err(io::Error::last_os_error()) } else { Ok(n as usize) }
-}
-
-#[cfg(all(test, target_arch = "x86_64"))]
-mod tests {
-    use super::*;
-
-    /// As a container runtime does that is older than the call.
-    fn forbid_epoll_pwait2() {
-        let filter = |code: u32, jt: u8, jf: u8, k: u32| libc::sock_filter { code: code as u16, jt, jf, k };
-        let mut program = [
-            // The call's number; refused with EPERM if it is this one.
-            filter(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 0, 0, 0),
-            filter(libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K, 0, 1, libc::SYS_epoll_pwait2 as u32),
-            filter(libc::BPF_RET | libc::BPF_K, 0, 0, libc::SECCOMP_RET_ERRNO | libc::EPERM as u32),
-            filter(libc::BPF_RET | libc::BPF_K, 0, 0, libc::SECCOMP_RET_ALLOW),
-        ];
-        let program = libc::sock_fprog { len: program.len() as u16, filter: program.as_mut_ptr() };
-        // SAFETY: numbers, and a program that lives until the call is over. Both are for this thread alone.
-        unsafe {
-            assert_eq!(libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0), 0);
-            let mode = libc::SECCOMP_MODE_FILTER;
-            assert_eq!(libc::prctl(libc::PR_SET_SECCOMP, mode, &raw const program), 0);
-        }
-    }
-
-    #[test]
-    fn a_runtime_that_forbids_the_finer_clock_ends_nobody() {
-        let waited = std::thread::spawn(|| {
-            forbid_epoll_pwait2();
-            // SAFETY: no preconditions; the result is checked by whoever waits.
-            let epoll = unsafe { libc::epoll_create1(libc::EPOLL_CLOEXEC) };
-            let ready = epoll_wait(epoll, Duration::from_micros(10));
-            // SAFETY: a descriptor that was just made.
-            unsafe { libc::close(epoll) };
-            ready
-        });
-        assert_eq!(waited.join().unwrap().unwrap(), 0);
     }
 }

@@ -32,7 +32,7 @@
 mod bpf_fs;
 mod build;
 mod error;
-#[cfg(feature = "ebpf")]
+#[cfg(ebpf)]
 mod faults;
 mod links;
 mod netlink;
@@ -47,7 +47,7 @@ use netlink_packet_route::AddressFamily;
 
 pub use self::bpf_fs::BpfFs;
 pub use self::error::FabricError;
-#[cfg(feature = "ebpf")]
+#[cfg(ebpf)]
 pub use self::faults::{FAULT_HOSTS_MAX, FaultCounts, Faults, LinkFaults};
 pub use self::links::{EmulatedLinks, HostTraffic, LinkProfile};
 pub use self::netns::NetNs;

@@ -93,7 +93,7 @@ impl Netlink {
     }
 
     /// Adds a veth pair with both ends in this namespace, both up.
-    #[cfg(feature = "ebpf")]
+    #[cfg(ebpf)]
     pub fn add_pair(&self, names: [&str; 2], mtu: Option<u32>) -> Result<(), FabricError> {
         let [near, far] = names.map(|name| named(name, mtu.map(LinkAttribute::Mtu)));
         self.add_link(names[0], near, InfoData::Veth(InfoVeth::Peer(far)))?;

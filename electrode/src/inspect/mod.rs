@@ -3,28 +3,28 @@
 //!
 //! Reading is all that happens here, but for `sweep`, which removes what is ours and nobody's.
 
-#[cfg(feature = "ebpf")]
+#[cfg(ebpf)]
 mod installed;
-#[cfg(feature = "ebpf")]
+#[cfg(ebpf)]
 mod object;
-#[cfg(feature = "ebpf")]
+#[cfg(ebpf)]
 mod owner;
-#[cfg(feature = "ebpf")]
+#[cfg(ebpf)]
 mod sweep;
-#[cfg(feature = "ebpf")]
+#[cfg(ebpf)]
 mod tcx;
 
 use std::fmt;
 
 use serde::Serialize;
 
-#[cfg(feature = "ebpf")]
+#[cfg(ebpf)]
 pub use self::installed::{Gate, Identity, Installed, installed, network_namespace};
-#[cfg(feature = "ebpf")]
+#[cfg(ebpf)]
 pub use self::object::{ObjectKind, still_loaded};
-#[cfg(feature = "ebpf")]
+#[cfg(ebpf)]
 pub use self::owner::{Owners, Process};
-#[cfg(feature = "ebpf")]
+#[cfg(ebpf)]
 pub use self::sweep::{Sweep, sweep};
 
 use crate::error::{Error, Result};
@@ -121,7 +121,7 @@ pub fn on_interface(interface: &Interface) -> Result<Vec<Attachment>> {
         };
         found.push(attachment(hook, Direction::Ingress, program.id, None, None));
     }
-    #[cfg(feature = "ebpf")]
+    #[cfg(ebpf)]
     for direction in [Direction::Ingress, Direction::Egress] {
         // Kernels before 6.6 have no such hook, and others may not look.
         let ids = tcx::programs(interface.index, direction).unwrap_or_default();
@@ -149,14 +149,14 @@ pub fn attachments() -> Result<Vec<Attachment>> {
 }
 
 /// Name of a program and whether it is one of Electrode's; `None` without the right to look.
-#[cfg(feature = "ebpf")]
+#[cfg(ebpf)]
 fn look_at(program_id: u32) -> Option<(String, bool)> {
     let program = object::Program::by_id(program_id).ok()?;
     let electrode = object::is_electrode(&program);
     Some((program.name, electrode))
 }
 
-#[cfg(not(feature = "ebpf"))]
+#[cfg(not(ebpf))]
 fn look_at(_program_id: u32) -> Option<(String, bool)> {
     None
 }

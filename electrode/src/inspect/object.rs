@@ -39,7 +39,7 @@ impl Program {
         let mut bytes = size_of::<bpf_prog_info>() as u32;
         // SAFETY: info and its array of map ids are as large as stated.
         check(unsafe { libbpf_sys::bpf_prog_get_info_by_fd(fd.as_raw_fd(), &raw mut info, &raw mut bytes) })?;
-        let name: Vec<u8> = info.name.iter().map(|c| *c as u8).take_while(|c| *c != 0).collect();
+        let name: Vec<u8> = info.name.iter().map(|c| c.to_ne_bytes()[0]).take_while(|c| *c != 0).collect();
         let maps = (info.nr_map_ids as usize).min(MAPS_MAX);
         Ok(Self { name: String::from_utf8_lossy(&name).into_owned(), map_ids: map_ids[..maps].to_vec() })
     }

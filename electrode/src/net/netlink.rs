@@ -36,7 +36,7 @@ impl<M: NetlinkSerializable + NetlinkDeserializable + Clone> Netlink<M> {
     }
 
     /// Opens a socket that also hears of changes in multicast groups.
-    #[cfg(feature = "ebpf")]
+    #[cfg(ebpf)]
     pub(crate) fn subscribe(protocol: isize, groups: &[u32]) -> io::Result<Self> {
         let mut netlink = Self::connect(protocol)?;
         for &group in groups {
@@ -48,7 +48,7 @@ impl<M: NetlinkSerializable + NetlinkDeserializable + Clone> Netlink<M> {
     }
 
     /// Descriptor for poll.
-    #[cfg(feature = "ebpf")]
+    #[cfg(ebpf)]
     pub(crate) fn as_raw_fd(&self) -> std::os::fd::RawFd {
         std::os::fd::AsRawFd::as_raw_fd(&self.socket)
     }
@@ -92,7 +92,7 @@ impl<M: NetlinkSerializable + NetlinkDeserializable + Clone> Netlink<M> {
 
     /// Changes that arrived, for a subscribed socket. `None`: some were lost, look at everything again. What was queued then
     /// is older than that look, and gone.
-    #[cfg(feature = "ebpf")]
+    #[cfg(ebpf)]
     pub(crate) fn changes(&mut self) -> io::Result<Option<Vec<M>>> {
         match self.socket.recv_from_full() {
             Ok((datagram, _)) => Ok(Some(
@@ -113,7 +113,7 @@ impl<M: NetlinkSerializable + NetlinkDeserializable + Clone> Netlink<M> {
     }
 
     /// Empties the queue, however often it overflows meanwhile.
-    #[cfg(feature = "ebpf")]
+    #[cfg(ebpf)]
     fn forget_queued(&mut self) {
         loop {
             match self.socket.recv(&mut Vec::with_capacity(1), libc::MSG_DONTWAIT) {
@@ -190,7 +190,7 @@ mod tests {
     }
 
     /// The kernel tells of changes through a queue with an end. After a loss the tables are read, and what is queued is older.
-    #[cfg(all(feature = "fabric", feature = "ebpf"))]
+    #[cfg(all(feature = "fabric", ebpf))]
     #[test]
     fn nothing_that_was_queued_before_a_loss_is_heard_after_it() {
         const RTNLGRP_LINK: u32 = 1;

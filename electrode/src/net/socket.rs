@@ -1,6 +1,7 @@
 //! A UDP socket that sends and receives in batches (sendmmsg, recvmmsg), or one by one as the paper's
 //! baseline does.
 
+#[cfg_attr(portable, path = "socket/no_offload.rs")]
 pub mod control;
 mod courier;
 mod inbox;
@@ -21,6 +22,8 @@ pub(crate) use self::inbox::{Received, Ring};
 use self::lane::Lane;
 pub(crate) use self::outbox::JOINED_BYTES_MAX;
 use self::outbox::Joins;
+use crate::sys::PORTABLE;
+use crate::sys::socket::Buffer;
 
 /// Messages taken from the socket by one call: datagrams, or rows of them that came as one.
 pub const BATCH: usize = 64;
@@ -92,8 +95,8 @@ impl BatchSocket {
             socket.set_only_v6(true)?;
         }
         socket.bind(&addr.into())?;
-        grow_buffer(&socket, libc::SO_RCVBUFFORCE, libc::SO_RCVBUF);
-        grow_buffer(&socket, libc::SO_SNDBUFFORCE, libc::SO_SNDBUF);
+        Buffer::Receive.force(&socket, SOCKET_BUFFER_BYTES);
+        Buffer::Send.force(&socket, SOCKET_BUFFER_BYTES);
         Ok(Self::over(Io::Kernel(socket), calls))
     }
 
@@ -275,6 +278,10 @@ impl BatchSocket {
                     Calls::Batched => self.ring.receive::<BATCH>(fd)?,
                     Calls::Single => self.ring.receive::<1>(fd)?,
                 };
+                if PORTABLE && self.calls == Calls::Batched {
+                    // The emulation makes a call per message, and one that finds the socket empty.
+                    self.lane.stats.syscalls += messages.min(BATCH - 1) as u64;
+                }
                 self.lane.stats.oversized += oversized;
                 messages
             }
@@ -301,25 +308,6 @@ impl BatchSocket {
 impl AsFd for BatchSocket {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.socket().as_fd()
-    }
-}
-
-fn grow_buffer(socket: &Socket, force: libc::c_int, polite: libc::c_int) {
-    let bytes = SOCKET_BUFFER_BYTES as libc::c_int;
-    for option in [force, polite] {
-        // SAFETY: an int option with an int's size. Failure leaves the default, which is a slower socket.
-        let set = unsafe {
-            libc::setsockopt(
-                socket.as_raw_fd(),
-                libc::SOL_SOCKET,
-                option,
-                (&raw const bytes).cast(),
-                mem::size_of::<libc::c_int>() as libc::socklen_t,
-            )
-        };
-        if set == 0 {
-            return;
-        }
     }
 }
 

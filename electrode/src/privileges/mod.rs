@@ -3,7 +3,7 @@
 //! Opening an endpoint loads and attaches programs, which takes the capabilities in [`NEEDED`]. What comes after
 //! goes through descriptors and mapped maps, or through the guard of a clsact filter, and takes none: the gate,
 //! rounds, counters, waiting, closing. So a process may call [`drop_all`] once its endpoints are open; from then on
-//! whoever takes it over can attach nothing, anywhere.
+//! whoever takes it over can attach nothing, anywhere. macOS has no capabilities, so these functions do nothing there.
 //!
 //! ```no_run
 //! # fn main() -> electrode::Result<()> {
@@ -14,17 +14,19 @@
 //! # }
 //! ```
 
+#[cfg(target_os = "linux")]
 mod all_threads;
+#[cfg(target_os = "linux")]
 pub(crate) mod capabilities;
+#[cfg(target_os = "linux")]
 mod thread;
 
+#[cfg(target_os = "linux")]
 pub(crate) use self::thread::limit_to;
-
-use std::io;
 
 use serde::Serialize;
 
-use crate::error::{Error, Result};
+use crate::error::Result;
 
 /// A capability that opening an endpoint needs.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Serialize)]
@@ -76,9 +78,11 @@ pub const NEEDED: [Capability; 3] = [BPF, NET_ADMIN, PERFMON];
 
 /// CAP_SYS_ADMIN: stands in for what was split off it. `elecctl status` and `detach` need it to find programs by
 /// their numbers.
+#[cfg(target_os = "linux")]
 pub(crate) const SYS_ADMIN: u32 = 21;
 
 /// The part of a set that opening an endpoint makes use of.
+#[cfg(target_os = "linux")]
 fn needed_of(held: u64) -> u64 {
     let needed = NEEDED.iter().fold(0, |set, c| set | c.bit());
     let split_off = NEEDED.iter().filter(|c| c.in_sys_admin).fold(0, |set, c| set | c.bit());
@@ -93,8 +97,12 @@ fn needed_of(held: u64) -> u64 {
 /// # Errors
 /// If the kernel refuses, which it does to nobody who asks for less.
 pub fn keep_needed() -> Result<()> {
-    let keep = thread::permitted().map(needed_of).and_then(limit_to);
-    keep.map_err(|errno| failed("drop unneeded capabilities", errno))
+    #[cfg(target_os = "linux")]
+    thread::permitted()
+        .map(needed_of)
+        .and_then(limit_to)
+        .map_err(|errno| failed("drop unneeded capabilities", errno))?;
+    Ok(())
 }
 
 /// Gives up all capabilities of all threads of this process, for good: the effective, permitted, inheritable and
@@ -109,13 +117,16 @@ pub fn keep_needed() -> Result<()> {
 /// If /proc is not there to tell the threads, or one of them blocks that signal. Threads that were reached by then
 /// have no capabilities.
 pub fn drop_all() -> Result<()> {
-    all_threads::drop_all()
+    #[cfg(target_os = "linux")]
+    all_threads::drop_all()?;
+    Ok(())
 }
 
-fn failed(what: &str, errno: i32) -> Error {
-    Error::Kernel {
+#[cfg(target_os = "linux")]
+fn failed(what: &str, errno: i32) -> crate::Error {
+    crate::Error::Kernel {
         what: what.into(),
-        reason: io::Error::from_raw_os_error(errno).to_string(),
+        reason: std::io::Error::from_raw_os_error(errno).to_string(),
         hint: "check that no seccomp filter blocks capset or prctl".into(),
     }
 }

@@ -145,7 +145,7 @@ impl fmt::Display for Report {
 }
 
 /// Whether this build has kernel programs.
-const BUILT: bool = cfg!(feature = "ebpf");
+const BUILT: bool = cfg!(ebpf);
 
 /// Something between this process and the kernel fast path.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -185,7 +185,7 @@ fn obstacles(built: bool, kernel: &Kernel, capabilities: &Capabilities) -> Vec<O
 }
 
 /// Whether the running kernel is at least this version.
-#[cfg(feature = "ebpf")]
+#[cfg(ebpf)]
 pub(crate) fn kernel_at_least(version: (u32, u32)) -> bool {
     kernel_version().is_some_and(|v| v >= version)
 }

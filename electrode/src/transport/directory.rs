@@ -17,7 +17,6 @@ use crate::{Error, Event, Result, kept};
 
 const STATE_FILE: &str = "transport.toml";
 const SCHEMA: u32 = 1;
-const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
 /// Where the acknowledged records are.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -211,5 +210,5 @@ impl Directory {
 }
 
 fn boot_id() -> Result<String> {
-    fs::read_to_string(BOOT_ID).map(|id| id.trim().into()).map_err(Error::io(BOOT_ID))
+    crate::sys::boot_id().map_err(Error::io("reading the boot ID"))
 }

@@ -61,10 +61,7 @@ pub(super) fn pair(patience: Duration) -> io::Result<[OwnedFd; 2]> {
     }
     // SAFETY: descriptors that were just made and that nobody else owns.
     let [ours, its] = fds.map(|fd| unsafe { OwnedFd::from_raw_fd(fd) });
-    let wait = libc::timeval {
-        tv_sec: patience.as_secs() as libc::time_t,
-        tv_usec: libc::suseconds_t::from(patience.subsec_micros() as i32),
-    };
+    let wait = libc::timeval { tv_sec: patience.as_secs() as _, tv_usec: patience.subsec_micros() as _ };
     // SAFETY: an initialised value of the size that is given.
     let set = unsafe {
         let bytes = size_of_val(&wait) as libc::socklen_t;

@@ -90,12 +90,12 @@ fn unavailable(dir: &Path, reason: &str) -> Error {
 }
 
 pub(crate) fn is_bpf(dir: &Path) -> bool {
-    const BPF_FS_MAGIC: i64 = 0xcafe_4a11;
+    const BPF_FS_MAGIC: u32 = 0xcafe_4a11;
     let Ok(path) = std::ffi::CString::new(dir.as_os_str().as_bytes()) else { return false };
     // SAFETY: plain integers, for which zero is a value.
     let mut stat: libc::statfs = unsafe { std::mem::zeroed() };
     // SAFETY: a path that ends with zero, and room for the answer.
-    unsafe { libc::statfs(path.as_ptr(), &raw mut stat) == 0 && stat.f_type == BPF_FS_MAGIC }
+    unsafe { libc::statfs(path.as_ptr(), &raw mut stat) == 0 && stat.f_type as u32 == BPF_FS_MAGIC }
 }
 
 /// The kernel gives it up with the process, however that dies.

@@ -1,5 +1,5 @@
 //! `elecctl detach`
-#![cfg(feature = "ebpf")]
+#![cfg(ebpf)]
 
 use std::io::Write;
 

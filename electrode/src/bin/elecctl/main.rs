@@ -1,14 +1,13 @@
 //! `elecctl`: checks eBPF support, lists Electrode's attached programs and cleans up after crashes.
 
 mod detach;
+#[cfg(target_os = "linux")]
 mod doctor;
 mod status;
 mod watch;
 
-use std::fs::File;
 use std::io;
-use std::os::fd::AsRawFd;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
@@ -82,6 +81,12 @@ fn main() -> ExitCode {
     }
 }
 
+#[cfg(not(target_os = "linux"))]
+fn run(_: Cli) -> Result<ExitCode, Failure> {
+    Err("eBPF needs Linux; endpoints on this host use UDP sockets".into())
+}
+
+#[cfg(target_os = "linux")]
 fn run(cli: Cli) -> Result<ExitCode, Failure> {
     if let Some(path) = &cli.netns {
         enter(path).map_err(|e| format!("cannot enter the network namespace {}: {e}", path.display()))?;
@@ -89,27 +94,30 @@ fn run(cli: Cli) -> Result<ExitCode, Failure> {
     let out = &mut io::stdout().lock();
     match cli.command {
         Command::Doctor { json, interface } => doctor::run(out, json, interface.as_deref())?,
-        #[cfg(feature = "ebpf")]
+        #[cfg(ebpf)]
         Command::Status { json } => status::run(out, json)?,
-        #[cfg(feature = "ebpf")]
+        #[cfg(ebpf)]
         Command::Watch { json, count, interval_ms } => {
             watch::run(out, json, count, std::time::Duration::from_millis(interval_ms))?;
         }
-        #[cfg(feature = "ebpf")]
+        #[cfg(ebpf)]
         Command::Detach { kept_logs } => {
             if !detach::run(out, kept_logs)? {
                 return Ok(ExitCode::from(EXIT_FAILED));
             }
         }
-        #[cfg(not(feature = "ebpf"))]
+        #[cfg(not(ebpf))]
         _ => return Err("this build has no eBPF programs; build with feature `ebpf`".into()),
     }
     Ok(ExitCode::SUCCESS)
 }
 
 /// Moves this process, which has one thread, into a network namespace.
-fn enter(path: &Path) -> io::Result<()> {
-    let namespace = File::open(path)?;
+#[cfg(target_os = "linux")]
+fn enter(path: &std::path::Path) -> io::Result<()> {
+    use std::os::fd::AsRawFd;
+
+    let namespace = std::fs::File::open(path)?;
     // SAFETY: an open descriptor and no pointers.
     match unsafe { libc::setns(namespace.as_raw_fd(), libc::CLONE_NEWNET) } {
         0 => Ok(()),

@@ -1,5 +1,5 @@
 //! `elecctl status`
-#![cfg(feature = "ebpf")]
+#![cfg(ebpf)]
 
 use std::io::Write;
 

@@ -1,5 +1,5 @@
 //! `elecctl watch`
-#![cfg(feature = "ebpf")]
+#![cfg(ebpf)]
 
 use std::io::Write;
 use std::time::Duration;

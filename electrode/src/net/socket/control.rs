@@ -19,7 +19,7 @@ pub fn cut_into(header: &mut libc::msghdr, control: &mut Control, segment: u16) 
         let message = libc::CMSG_FIRSTHDR(header);
         (*message).cmsg_level = libc::SOL_UDP;
         (*message).cmsg_type = libc::UDP_SEGMENT;
-        (*message).cmsg_len = libc::CMSG_LEN(size_of::<u16>() as u32) as usize;
+        (*message).cmsg_len = libc::CMSG_LEN(size_of::<u16>() as u32) as _;
         libc::CMSG_DATA(message).cast::<u16>().write_unaligned(segment);
     }
 }
@@ -27,7 +27,7 @@ pub fn cut_into(header: &mut libc::msghdr, control: &mut Control, segment: u16) 
 /// Lets a message bring a control message.
 pub fn make_room(header: &mut libc::msghdr, control: &mut Control) {
     header.msg_control = (&raw mut control.0).cast();
-    header.msg_controllen = CONTROL_BYTES;
+    header.msg_controllen = CONTROL_BYTES as _;
 }
 
 /// Length of the datagrams that were handed over as one, the last of which may be shorter; `None`: it is one.

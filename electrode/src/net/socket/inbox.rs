@@ -8,6 +8,7 @@ use std::os::fd::RawFd;
 use super::control::{self, Control};
 use super::{BATCH, DATAGRAM_BYTES_MAX, Transport};
 use crate::net::raw_addr::RawAddr;
+use crate::sys::socket::{mmsghdr, recvmmsg};
 
 /// Room for what arrives together: the stack counts it as one datagram.
 const JOINED_BYTES_MAX: usize = 65_536;
@@ -93,7 +94,7 @@ impl Ring {
         // SAFETY: all-zero iovecs and mmsghdrs are valid.
         let mut iov: [libc::iovec; MAX] = unsafe { mem::zeroed() };
         // SAFETY: as above.
-        let mut messages: [libc::mmsghdr; MAX] = unsafe { mem::zeroed() };
+        let mut messages: [mmsghdr; MAX] = unsafe { mem::zeroed() };
         let mut controls = [Control::default(); MAX];
         for i in 0..MAX {
             let room = self.buffer(i);
@@ -110,11 +111,11 @@ impl Ring {
         }
         // SAFETY: `MAX` messages point to buffers, names and control messages of our own that live until the call returns.
         let got = unsafe {
-            libc::recvmmsg(
+            recvmmsg(
                 fd,
                 messages.as_mut_ptr(),
                 MAX as libc::c_uint,
-                libc::MSG_DONTWAIT,
+                libc::MSG_DONTWAIT as _,
                 std::ptr::null_mut(),
             )
         };

@@ -21,6 +21,7 @@ impl Lane {
 
     /// [`BatchSocket::flush`](super::BatchSocket::flush).
     pub fn send(&mut self, fd: RawFd, calls: Calls) -> io::Result<()> {
+        let calls = if crate::sys::PORTABLE { Calls::Single } else { calls };
         let mut at = 0;
         let mut waited = false;
         while at < self.outbox.len() {
@@ -71,7 +72,8 @@ impl Lane {
 
 /// The error by which the host says that it sends nothing to an address; `None` if the datagram or the moment was at fault.
 fn refusal(error: &io::Error) -> Option<i32> {
-    let passing = [libc::EAGAIN, libc::ENOBUFS, libc::ENOMEM, libc::EMSGSIZE];
+    // macOS reports EHOSTDOWN while a neighbour does not respond.
+    let passing = [libc::EAGAIN, libc::ENOBUFS, libc::ENOMEM, libc::EMSGSIZE, libc::EHOSTDOWN];
     error.raw_os_error().filter(|error| !passing.contains(error))
 }
 

@@ -10,6 +10,7 @@ use super::BATCH;
 use super::control::{Control, cut_into};
 use super::joining::Joining;
 use crate::net::raw_addr::RawAddr;
+use crate::sys::socket::{mmsghdr, sendmmsg};
 
 /// Bytes that leave as one at most: the stack counts them as one datagram before it cuts it apart.
 pub(crate) const JOINED_BYTES_MAX: usize = 60_000;
@@ -177,7 +178,7 @@ impl Outbox {
         // SAFETY: all-zero iovecs and mmsghdrs are valid.
         let mut iov: [libc::iovec; BATCH] = unsafe { mem::zeroed() };
         // SAFETY: as above.
-        let mut messages: [libc::mmsghdr; BATCH] = unsafe { mem::zeroed() };
+        let mut messages: [mmsghdr; BATCH] = unsafe { mem::zeroed() };
         let mut controls = [Control::default(); BATCH];
         let (mut at, mut used, mut datagrams) = (from, 0, [0; BATCH]);
         while at < self.queue.len() && used < BATCH {
@@ -199,7 +200,7 @@ impl Outbox {
         }
         // SAFETY: the first `used` messages point to addresses, iovecs and control messages that live until the call
         // returns; the kernel only reads what they point to.
-        let sent = unsafe { libc::sendmmsg(fd, messages.as_mut_ptr(), used as libc::c_uint, 0) };
+        let sent = unsafe { sendmmsg(fd, messages.as_mut_ptr(), used as libc::c_uint, 0) };
         if sent < 0 {
             return Err(io::Error::last_os_error());
         }

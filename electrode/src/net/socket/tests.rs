@@ -29,7 +29,7 @@ fn datagrams_arrive_in_order_with_their_source() {
         }
         assert_eq!(a.stats().sent, 100);
         let calls_made = a.stats().syscalls;
-        assert_eq!(calls_made, if calls == Calls::Single { 100 } else { 2 });
+        assert_eq!(calls_made, if calls == Calls::Single || PORTABLE { 100 } else { 2 });
     }
 }
 
@@ -59,6 +59,7 @@ fn an_oversized_datagram_reads_as_empty() {
 }
 
 /// What a receiver gets that has the stack leave together what came together (UDP_GRO).
+#[cfg(not(portable))]
 fn received_joined(socket: &BatchSocket, n: usize) -> Vec<Vec<u8>> {
     let mut buffer = vec![0; 1 << 16];
     (0..n)
@@ -74,6 +75,7 @@ fn received_joined(socket: &BatchSocket, n: usize) -> Vec<Vec<u8>> {
         .collect()
 }
 
+#[cfg(not(portable))]
 fn set(socket: &BatchSocket, level: libc::c_int, option: libc::c_int) {
     let one: libc::c_int = 1;
     // SAFETY: a pointer to an int and its size.
@@ -97,6 +99,7 @@ fn queue_joining(socket: &mut BatchSocket, to: SocketAddr, lengths: &[usize]) {
     }
 }
 
+#[cfg(not(portable))]
 #[test]
 fn neighbours_of_one_length_leave_as_one() {
     let (mut a, b) = pair("127.0.0.1:0", Calls::Batched);
@@ -121,7 +124,7 @@ fn what_left_as_one_arrives_one_by_one() {
         queue_joining(&mut a, b.local_addr().unwrap(), &lengths);
         queue_joining(&mut a, c.local_addr().unwrap(), &[70, 70]);
         a.flush().unwrap();
-        assert_eq!((a.stats().sent, a.stats().syscalls), (253, 1));
+        assert_eq!((a.stats().sent, a.stats().syscalls), (253, if PORTABLE { 253 } else { 1 }));
         for (socket, lengths) in [(&mut b, &lengths[..]), (&mut c, &[70, 70])] {
             let mut n = 0;
             while n < lengths.len() {
@@ -137,6 +140,7 @@ fn what_left_as_one_arrives_one_by_one() {
     }
 }
 
+#[cfg(not(portable))]
 #[test]
 fn a_kernel_that_refuses_to_cut_gets_them_one_by_one() {
     let (mut a, mut b) = pair("127.0.0.1:0", Calls::Batched);
@@ -154,6 +158,7 @@ fn a_kernel_that_refuses_to_cut_gets_them_one_by_one() {
 }
 
 /// Sends rows to an address to which nothing can be sent, and to `to`; what arrives must have left as one.
+#[cfg(not(portable))]
 fn answered_beside(nowhere: SocketAddr) -> SocketStats {
     let (mut a, b) = pair("127.0.0.1:0", Calls::Batched);
     set(&b, libc::SOL_UDP, libc::UDP_GRO);
@@ -167,6 +172,7 @@ fn answered_beside(nowhere: SocketAddr) -> SocketStats {
     a.stats()
 }
 
+#[cfg(not(portable))]
 #[test]
 fn an_address_without_an_answer_parts_only_what_goes_there() {
     // Anybody can send from port 0.
@@ -177,6 +183,7 @@ fn an_address_without_an_answer_parts_only_what_goes_there() {
     assert_eq!((stats.sent, stats.send_failed, stats.parted), (40, 40, 0));
 }
 
+#[cfg(not(portable))]
 #[test]
 fn what_left_as_one_is_received_as_one() {
     for bind in ["127.0.0.1:0", "[::1]:0"] {
@@ -195,6 +202,7 @@ fn what_left_as_one_is_received_as_one() {
     }
 }
 
+#[cfg(not(portable))]
 #[test]
 fn more_may_wait_behind_a_full_receive_only() {
     let (mut a, mut b) = pair("127.0.0.1:0", Calls::Batched);

@@ -1,0 +1,29 @@
+//! Replaces `control.rs` where the kernel has neither UDP GSO nor GRO.
+
+use std::os::fd::RawFd;
+
+/// No control messages are exchanged.
+#[derive(Copy, Clone, Default)]
+pub struct Control(());
+
+/// Callers must check [`PORTABLE`](crate::sys::PORTABLE) before they form a GSO batch.
+pub fn cut_into(_: &mut libc::msghdr, _: &mut Control, _: u16) {
+    unreachable!("this platform has no UDP GSO")
+}
+
+/// Does nothing.
+pub fn make_room(_: &mut libc::msghdr, _: &mut Control) {}
+
+/// Returns `None`: every message is one datagram.
+///
+/// # Safety
+///
+/// Only the Linux variant has requirements.
+pub unsafe fn segment_of(_: &libc::msghdr) -> Option<usize> {
+    None
+}
+
+/// Returns `false`: GRO is not available.
+pub fn take_joined(_: RawFd, _: bool) -> bool {
+    false
+}

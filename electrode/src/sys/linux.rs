@@ -1,0 +1,99 @@
+//! Clocks, the boot ID and polling on Linux.
+
+use std::io;
+use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
+use std::time::Duration;
+
+use super::{Poller, checked, timespec};
+pub(crate) use crate::probe::missing as ebpf_obstacle;
+
+pub const CLOCK_AWAKE: libc::clockid_t = libc::CLOCK_MONOTONIC;
+pub const CLOCK_WITH_SLEEP: libc::clockid_t = libc::CLOCK_BOOTTIME;
+
+/// Returns an ID that changes when the host reboots.
+pub fn boot_id() -> io::Result<String> {
+    const PATH: &str = "/proc/sys/kernel/random/boot_id";
+    let id = std::fs::read_to_string(PATH)
+        .map_err(|error| io::Error::new(error.kind(), format!("{PATH}: {error}")))?;
+    Ok(id.trim().to_owned())
+}
+
+impl Poller {
+    pub fn new() -> io::Result<Self> {
+        // SAFETY: the descriptor is new, so it has no other owner.
+        Ok(Self(unsafe { OwnedFd::from_raw_fd(checked(libc::epoll_create1(libc::EPOLL_CLOEXEC))?) }))
+    }
+
+    pub fn add(&self, source: BorrowedFd<'_>) -> io::Result<()> {
+        let mut event = libc::epoll_event { events: libc::EPOLLIN as u32, u64: 0 };
+        // SAFETY: two open descriptors and an initialised event.
+        checked(unsafe {
+            libc::epoll_ctl(self.as_raw_fd(), libc::EPOLL_CTL_ADD, source.as_raw_fd(), &raw mut event)
+        })
+        .map(drop)
+    }
+
+    /// Returns a positive number if a source is readable, and 0 after `timeout`.
+    pub fn wait(&self, timeout: Duration) -> io::Result<usize> {
+        // SAFETY: all-zero is a valid epoll_event.
+        let mut events: [libc::epoll_event; 4] = unsafe { std::mem::zeroed() };
+        let (fd, spec) = (self.as_raw_fd(), timespec(timeout));
+        // epoll_pwait2 has nanoseconds (Linux 5.11). Older kernels do not know it, and older container runtimes do not allow it.
+        // SAFETY: pointers to initialised values, no signal mask.
+        let n = unsafe {
+            libc::syscall(
+                libc::SYS_epoll_pwait2,
+                fd,
+                events.as_mut_ptr(),
+                events.len() as libc::c_int,
+                &raw const spec,
+                std::ptr::null::<libc::sigset_t>(),
+                0usize,
+            )
+        };
+        if n >= 0 {
+            return Ok(n as usize);
+        }
+        let error = io::Error::last_os_error();
+        if !matches!(error.raw_os_error(), Some(libc::ENOSYS | libc::EPERM)) {
+            return Err(error);
+        }
+        let ms = timeout.as_micros().div_ceil(1000).min(i32::MAX as u128) as i32;
+        // SAFETY: as above.
+        let n = unsafe { libc::epoll_wait(fd, events.as_mut_ptr(), events.len() as i32, ms) };
+        if n < 0 { Err(io::Error::last_os_error()) } else { Ok(n as usize) }
+    }
+}
+
+#[cfg(all(test, target_arch = "x86_64"))]
+mod tests {
+    use super::*;
+
+    /// As a container runtime does that is older than the call.
+    fn forbid_epoll_pwait2() {
+        let filter = |code: u32, jt: u8, jf: u8, k: u32| libc::sock_filter { code: code as u16, jt, jf, k };
+        let mut program = [
+            // The call's number; refused with EPERM if it is this one.
+            filter(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, 0, 0, 0),
+            filter(libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K, 0, 1, libc::SYS_epoll_pwait2 as u32),
+            filter(libc::BPF_RET | libc::BPF_K, 0, 0, libc::SECCOMP_RET_ERRNO | libc::EPERM as u32),
+            filter(libc::BPF_RET | libc::BPF_K, 0, 0, libc::SECCOMP_RET_ALLOW),
+        ];
+        let program = libc::sock_fprog { len: program.len() as u16, filter: program.as_mut_ptr() };
+        // SAFETY: numbers, and a program that lives until the call is over. Both are for this thread alone.
+        unsafe {
+            assert_eq!(libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0), 0);
+            let mode = libc::SECCOMP_MODE_FILTER;
+            assert_eq!(libc::prctl(libc::PR_SET_SECCOMP, mode, &raw const program), 0);
+        }
+    }
+
+    #[test]
+    fn a_runtime_that_forbids_the_finer_clock_ends_nobody() {
+        let waited = std::thread::spawn(|| {
+            forbid_epoll_pwait2();
+            Poller::new()?.wait(Duration::from_micros(10))
+        });
+        assert_eq!(waited.join().unwrap().unwrap(), 0);
+    }
+}

@@ -1,0 +1,63 @@
+//! Clocks, the boot ID and polling on macOS.
+
+use std::ffi::CStr;
+use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
+use std::time::Duration;
+use std::{io, mem, ptr};
+
+use super::{Poller, checked, timespec};
+
+// Unlike on Linux, the monotonic clocks count sleep. These two run at the same rate, so only sleep changes their difference.
+pub const CLOCK_AWAKE: libc::clockid_t = libc::CLOCK_UPTIME_RAW;
+pub const CLOCK_WITH_SLEEP: libc::clockid_t = libc::CLOCK_MONOTONIC_RAW;
+
+/// Returns an ID that changes when the host reboots.
+pub fn boot_id() -> io::Result<String> {
+    let mut id = [0u8; 64];
+    let (name, mut length) = (c"kern.bootsessionuuid", id.len());
+    // SAFETY: the name is a C string, and `id` holds `length` bytes.
+    checked(unsafe {
+        libc::sysctlbyname(name.as_ptr(), id.as_mut_ptr().cast(), &raw mut length, ptr::null_mut(), 0)
+    })?;
+    match CStr::from_bytes_until_nul(&id) {
+        Ok(id) if !id.is_empty() => Ok(id.to_string_lossy().into_owned()),
+        _ => Err(io::Error::other("kern.bootsessionuuid is not a UUID")),
+    }
+}
+
+pub fn ebpf_obstacle() -> Option<crate::Error> {
+    Some(crate::Error::Unavailable { reason: "eBPF needs Linux".into(), hint: "use backend udp".into() })
+}
+
+impl Poller {
+    pub fn new() -> io::Result<Self> {
+        // SAFETY: the descriptor is new, so it has no other owner. Child processes do not inherit a kqueue.
+        Ok(Self(unsafe { OwnedFd::from_raw_fd(checked(libc::kqueue())?) }))
+    }
+
+    pub fn add(&self, source: BorrowedFd<'_>) -> io::Result<()> {
+        let change = libc::kevent {
+            ident: source.as_raw_fd() as usize,
+            filter: libc::EVFILT_READ,
+            flags: libc::EV_ADD,
+            fflags: 0,
+            data: 0,
+            udata: ptr::null_mut(),
+        };
+        // SAFETY: there is one change. Without an event list, the call returns at once.
+        checked(unsafe {
+            libc::kevent(self.as_raw_fd(), &raw const change, 1, ptr::null_mut(), 0, ptr::null())
+        })
+        .map(drop)
+    }
+
+    /// Returns a positive number if a source is readable, and 0 after `timeout`.
+    pub fn wait(&self, timeout: Duration) -> io::Result<usize> {
+        let (mut event, timeout) = (mem::MaybeUninit::uninit(), timespec(timeout));
+        // SAFETY: there is room for one event, and the timeout outlives the call.
+        let ready = unsafe {
+            libc::kevent(self.as_raw_fd(), ptr::null(), 0, event.as_mut_ptr(), 1, &raw const timeout)
+        };
+        Ok(checked(ready)? as usize)
+    }
+}

@@ -1,0 +1,68 @@
+//! System calls that differ between Linux and macOS. This workspace shares them; they have no stable interface.
+
+#[cfg_attr(target_os = "linux", path = "linux.rs")]
+#[cfg_attr(target_os = "macos", path = "macos.rs")]
+mod os;
+pub mod socket;
+
+pub use os::boot_id;
+pub(crate) use os::{CLOCK_AWAKE, CLOCK_WITH_SLEEP, ebpf_obstacle};
+
+use std::io;
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
+use std::time::Duration;
+
+/// Whether this build avoids Linux's extensions. It is true on macOS, and in the tests of `scripts/targets`.
+pub const PORTABLE: bool = cfg!(portable);
+
+/// A level-triggered epoll set or kqueue. Its own descriptor is readable while one of its sources is.
+pub(crate) struct Poller(OwnedFd);
+
+#[cfg(feature = "tokio")]
+impl Poller {
+    pub fn try_clone(&self) -> io::Result<Self> {
+        self.0.try_clone().map(Self)
+    }
+}
+
+impl AsFd for Poller {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.0.as_fd()
+    }
+}
+
+impl AsRawFd for Poller {
+    fn as_raw_fd(&self) -> RawFd {
+        self.0.as_raw_fd()
+    }
+}
+
+/// Converts the return value of a system call that sets `errno`.
+pub(crate) fn checked<T: Default + PartialOrd>(result: T) -> io::Result<T> {
+    if result < T::default() { Err(io::Error::last_os_error()) } else { Ok(result) }
+}
+
+fn timespec(timeout: Duration) -> libc::timespec {
+    // About three years. macOS rejects longer timeouts.
+    const SECONDS_MAX: u64 = 100_000_000;
+    libc::timespec { tv_sec: timeout.as_secs().min(SECONDS_MAX) as _, tv_nsec: timeout.subsec_nanos().into() }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::net::UnixDatagram;
+
+    use super::*;
+
+    #[test]
+    fn a_poller_is_ready_until_its_source_is_drained() {
+        let (poller, (sender, receiver)) = (Poller::new().unwrap(), UnixDatagram::pair().unwrap());
+        poller.add(receiver.as_fd()).unwrap();
+        assert_eq!(poller.wait(Duration::from_micros(10)).unwrap(), 0);
+        sender.send(&[1]).unwrap();
+        assert_eq!(poller.wait(Duration::MAX).unwrap(), 1);
+        assert_eq!(poller.wait(Duration::ZERO).unwrap(), 1);
+        receiver.recv(&mut [0]).unwrap();
+        assert_eq!(poller.wait(Duration::ZERO).unwrap(), 0);
+    }
+}
