@@ -33,6 +33,7 @@ pub mod node;
 mod on_disk;
 mod packed;
 mod plain;
+mod platform;
 #[cfg(feature = "simulation")]
 #[doc(hidden)]
 pub mod simulate;

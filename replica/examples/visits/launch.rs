@@ -4,10 +4,12 @@ use std::error::Error;
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdout, Command, Stdio};
 
+#[cfg(target_os = "linux")]
 use electrode::fabric::{Fabric, FabricConfig};
 use electrode_replica::Group;
 
 const MEMBERS: u8 = 3;
+#[cfg(target_os = "linux")]
 const PORT: u16 = 7100;
 
 /// A process that counts.
@@ -44,7 +46,9 @@ impl Drop for Member {
 /// Starts them, has them count, and kills the one that leads on the way.
 pub fn three_members() -> Result<(), Box<dyn Error>> {
     let directory = tempfile::tempdir()?;
+    #[cfg(target_os = "linux")]
     let fabric = Fabric::new(FabricConfig { hosts: MEMBERS.into(), ..FabricConfig::default() });
+    #[cfg(target_os = "linux")]
     let group = match &fabric {
         Ok(fabric) => {
             println!("three virtual hosts with one member each");
@@ -55,14 +59,19 @@ pub fn three_members() -> Result<(), Box<dyn Error>> {
             Group::loopback(MEMBERS)?
         }
     };
+    #[cfg(not(target_os = "linux"))]
+    let group = Group::loopback(MEMBERS)?;
     group.save(&directory.path().join("cluster.toml"))?;
     let mut members = Vec::new();
     for id in 0..MEMBERS {
         let program = std::env::current_exe()?;
+        #[cfg(target_os = "linux")]
         let mut program = match &fabric {
             Ok(fabric) => fabric.host(id.into()).netns().command(program),
             Err(_) => Command::new(program),
         };
+        #[cfg(not(target_os = "linux"))]
+        let mut program = Command::new(program);
         program.current_dir(directory.path());
         members.push((id, Member::start(program, id)?));
     }

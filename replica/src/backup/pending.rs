@@ -41,7 +41,7 @@ impl<'a> PendingFile<'a> {
         match File::open(parent.unwrap_or(Path::new("."))) {
             Ok(directory) => directory.sync_all(),
             // A drop directory can be writable without being readable.
-            Err(_) => Ok(rustix::fs::syncfs(&self.file)?),
+            Err(_) => crate::platform::sync_file_system(&self.file),
         }
     }
 }

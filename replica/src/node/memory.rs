@@ -10,7 +10,11 @@ const PART: u64 = 4;
 
 /// How large a state a member can hold if so many share the memory; `None` if nobody says how much there is.
 pub(super) fn state_bytes_max(members: usize) -> Option<u64> {
-    let bytes = memory_bytes(Path::new("/"))?;
+    let bytes = if electrode::sys::PORTABLE {
+        crate::platform::physical_memory()
+    } else {
+        memory_bytes(Path::new("/"))
+    }?;
     Some(bytes / PART / members.max(1) as u64)
 }
 

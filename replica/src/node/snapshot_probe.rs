@@ -14,7 +14,7 @@ use crate::core::MachineCall;
 use crate::core::snapshot::InParts;
 use crate::machine::{Image, StateMachine, message_of};
 use crate::machine_id;
-use crate::storage::encoder::leave_the_cpu;
+use crate::platform::lower_thread_priority;
 
 /// The op of the first trial. The interval then doubles.
 const FIRST_OP: u64 = 16;
@@ -110,7 +110,7 @@ impl SnapshotProbe {
 }
 
 fn round_trip(image: Image) -> Outcome {
-    leave_the_cpu();
+    lower_thread_priority();
     let Image { version, write, verifier, .. } = image;
     let mut bytes = Vec::new();
     let mut out = InParts::new(|chunk| {

@@ -5,12 +5,12 @@ use electrode::config::EndpointConfig;
 use electrode::simulation::FastPath;
 
 use super::check::Violation;
-#[cfg(feature = "ebpf")]
+#[cfg(all(feature = "ebpf", target_os = "linux"))]
 use super::frame::MAC;
 
-#[cfg(not(feature = "ebpf"))]
+#[cfg(not(all(feature = "ebpf", target_os = "linux")))]
 pub(super) use self::none::{Object, TestRunError};
-#[cfg(feature = "ebpf")]
+#[cfg(all(feature = "ebpf", target_os = "linux"))]
 pub(super) use electrode::simulation::{Bytecode as Object, TestRunError};
 
 /// How the kernel programs of a run are carried out.
@@ -31,7 +31,7 @@ pub enum Programs {
 
 /// Loads the programs of a new life. Every member has a hook of its own for a whole seed, which is drawn apart from
 /// all else: the same happens without bytecode.
-#[cfg(feature = "ebpf")]
+#[cfg(all(feature = "ebpf", target_os = "linux"))]
 pub(super) fn load(seed: u64, config: &EndpointConfig, now: u64) -> Result<(Object, Box<dyn FastPath>)> {
     use electrode::simulation::TestHook;
     let mut rng = fastrand::Rng::with_seed(seed.rotate_left(17) ^ u64::from(config.me.0));
@@ -39,22 +39,22 @@ pub(super) fn load(seed: u64, config: &EndpointConfig, now: u64) -> Result<(Obje
     Object::load(config, hook, MAC, now)
 }
 
-#[cfg(not(feature = "ebpf"))]
+#[cfg(not(all(feature = "ebpf", target_os = "linux")))]
 pub(super) fn load(_: u64, _: &EndpointConfig, _: u64) -> Result<(Object, Box<dyn FastPath>)> {
     Err(electrode::simulation::kernel_programs().expect_err("this build has no eBPF support"))
 }
 
 /// C7 is the programs' to keep; anything else that fails leaves nothing to judge.
 pub(super) fn failed(node: usize, error: &TestRunError) -> Violation {
-    #[cfg(feature = "ebpf")]
+    #[cfg(all(feature = "ebpf", target_os = "linux"))]
     let checker = if matches!(error, TestRunError::Changed) { "C7" } else { "bytecode" };
-    #[cfg(not(feature = "ebpf"))]
+    #[cfg(not(all(feature = "ebpf", target_os = "linux")))]
     let checker = "bytecode";
     Violation::new(checker, node, error.to_string())
 }
 
 /// A build without kernel programs has no object.
-#[cfg(not(feature = "ebpf"))]
+#[cfg(not(all(feature = "ebpf", target_os = "linux")))]
 mod none {
     use electrode::model::{Kernel, Outcome};
     use electrode::types::{OpNumber, View};

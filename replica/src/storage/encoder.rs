@@ -9,14 +9,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 
 use crate::core::snapshot::{Snapshot, SnapshotStream};
 use crate::machine::message_of;
-
-/// Of a thread that encodes: a nice value.
-const PRIORITY: i32 = 10;
-
-/// This thread leaves the CPU to all others, if it may.
-pub(crate) fn leave_the_cpu() {
-    let _ = rustix::process::setpriority_process(None, PRIORITY);
-}
+use crate::platform::lower_thread_priority;
 
 /// Encodes snapshots while commits go on.
 pub trait Encoder: Send {
@@ -71,7 +64,7 @@ impl ThreadEncoder {
     fn run(&self, work: impl FnOnce(&Sender<Done>) -> io::Result<()> + Send + 'static) {
         let sender = self.sender.clone();
         std::thread::spawn(move || {
-            leave_the_cpu();
+            lower_thread_priority();
             let failure = match catch_unwind(AssertUnwindSafe(|| work(&sender))) {
                 Ok(Ok(())) => return,
                 Ok(Err(error)) => error.to_string(),

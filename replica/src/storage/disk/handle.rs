@@ -21,7 +21,7 @@ use super::{Numbers, Options, Owner};
 use crate::core::log::LogEntry;
 use crate::core::snapshot::{Snapshot, Staging};
 use crate::core::{Electorate, Past};
-use crate::storage::encoder::leave_the_cpu;
+use crate::platform::lower_thread_priority;
 use crate::storage::files::Files;
 use crate::storage::state_file::StateFile;
 use crate::storage::{Durability, Progress, Storage, StorageError, past_file};
@@ -368,7 +368,7 @@ fn run_writer(writer: Writer) {
 }
 
 fn run_housekeeper(housekeeper: Housekeeper) {
-    leave_the_cpu();
+    lower_thread_priority();
     let shared = Arc::clone(&housekeeper.shared);
     run(&shared, &shared.to_keep, housekeeper);
 }

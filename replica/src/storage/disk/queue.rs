@@ -1,17 +1,16 @@
 //! What the replica and the threads behind it share: work to do, work done.
 
 use std::collections::VecDeque;
-use std::os::fd::OwnedFd;
 use std::sync::mpsc::Sender;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 
 use electrode::types::{OpNumber, View};
-use rustix::event::{EventfdFlags, eventfd};
 
 use super::snapshot_file::{SnapshotRef, Source};
 use super::staging::Incoming;
 use super::syncer::Backlog;
 use crate::core::log::LogEntry;
+use crate::platform::EventFd;
 use crate::storage::{Progress, StorageError};
 
 /// Payload bytes that may wait for the disk; beyond them the replica waits too.
@@ -68,7 +67,7 @@ pub(super) struct Shared {
     /// Work is done.
     pub(super) done: Condvar,
     /// Readable when there is news, if anybody waits for it.
-    pub(super) fd: Option<OwnedFd>,
+    pub(super) fd: Option<EventFd>,
 }
 
 impl Queue {
@@ -103,7 +102,7 @@ impl Shared {
             to_keep: Condvar::new(),
             to_sync: Condvar::new(),
             done: Condvar::new(),
-            fd: tells.then(|| eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)).transpose()?,
+            fd: tells.then(EventFd::new).transpose()?,
         })
     }
 
@@ -148,7 +147,7 @@ impl Shared {
     pub(super) fn tell(&self, queue: &mut Queue) {
         if let Some(fd) = self.fd.as_ref().filter(|_| !queue.news) {
             queue.news = true;
-            rustix::io::write(fd, &1u64.to_ne_bytes()).expect("the counter was zero");
+            fd.signal().expect("the counter was zero");
         }
     }
 
@@ -167,8 +166,7 @@ impl Shared {
         let mut queue = self.lock();
         if let Some(fd) = self.fd.as_ref().filter(|_| queue.news) {
             queue.news = false;
-            let mut counter = [0; 8];
-            rustix::io::read(fd, &mut counter).expect("the counter was one");
+            fd.take().expect("the counter was one");
         }
         queue.failed.clone().map_or(Ok(queue.progress), Err)
     }

@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{FlockOperation, OFlags, fcntl_setfl, flock};
+use rustix::fs::{FlockOperation, flock};
 
 use super::{BLOCK_BYTES, FileWriter, Files};
 use crate::storage::StorageError;
@@ -119,7 +119,7 @@ impl Files for RealFiles {
     }
 
     fn boot_id(&self) -> io::Result<String> {
-        Ok(fs::read_to_string("/proc/sys/kernel/random/boot_id")?.trim().to_owned())
+        electrode::sys::boot_id()
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -139,7 +139,7 @@ impl RealWriter {
     /// The file, with `O_DIRECT` set or cleared.
     fn with_direct(&mut self, direct: bool) -> io::Result<&File> {
         if self.is_direct != direct {
-            fcntl_setfl(&self.file, if direct { OFlags::DIRECT } else { OFlags::empty() })?;
+            crate::platform::set_direct_io(&self.file, direct)?;
             self.is_direct = direct;
         }
         Ok(&self.file)

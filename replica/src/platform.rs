@@ -1,0 +1,62 @@
+//! The replica's system calls that differ between Linux and macOS. See also `electrode::sys`.
+
+mod event_fd;
+mod loopback;
+
+pub(crate) use event_fd::EventFd;
+pub(crate) use loopback::loopback_ports;
+pub(crate) use os::{lower_thread_priority, set_direct_io, sync_file_system};
+
+/// The host's memory in bytes.
+pub(crate) fn physical_memory() -> Option<u64> {
+    // SAFETY: `sysconf` has no preconditions.
+    let read = |name| u64::try_from(unsafe { libc::sysconf(name) }).ok();
+    read(libc::_SC_PHYS_PAGES)?.checked_mul(read(libc::_SC_PAGESIZE)?)
+}
+
+#[cfg(target_os = "linux")]
+mod os {
+    use std::fs::File;
+    use std::io;
+
+    use rustix::fs::{OFlags, fcntl_setfl};
+
+    pub fn lower_thread_priority() {
+        const NICE: i32 = 10;
+        let _ = rustix::process::setpriority_process(None, NICE);
+    }
+
+    /// Fails with `InvalidInput` if the file has no direct I/O.
+    pub fn set_direct_io(file: &File, direct: bool) -> io::Result<()> {
+        if electrode::sys::PORTABLE {
+            return Err(io::ErrorKind::InvalidInput.into());
+        }
+        Ok(fcntl_setfl(file, if direct { OFlags::DIRECT } else { OFlags::empty() })?)
+    }
+
+    pub fn sync_file_system(file: &File) -> io::Result<()> {
+        Ok(rustix::fs::syncfs(file)?)
+    }
+}
+
+#[cfg(target_os = "macos")]
+mod os {
+    use std::fs::File;
+    use std::io;
+
+    /// A nice value would apply to the whole process.
+    pub fn lower_thread_priority() {
+        // SAFETY: the call takes no pointers.
+        unsafe { libc::pthread_set_qos_class_self_np(libc::qos_class_t::QOS_CLASS_UTILITY, 0) };
+    }
+
+    pub fn set_direct_io(_: &File, _: bool) -> io::Result<()> {
+        Err(io::ErrorKind::InvalidInput.into())
+    }
+
+    /// `sync_all` and `sync_data` use `F_FULLFSYNC`, which flushes the journal and the drive's cache.
+    pub fn sync_file_system(file: &File) -> io::Result<()> {
+        rustix::fs::sync();
+        file.sync_all()
+    }
+}
