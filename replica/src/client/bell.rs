@@ -1,25 +1,22 @@
 //! Waking a thread that sleeps on descriptors, with no system call while it is awake.
 
 use std::io;
-use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::atomic::{AtomicBool, Ordering, fence};
 
-use rustix::event::{EventfdFlags, eventfd};
+use crate::platform::EventFd;
 
 /// Rung by many, heard by one.
 #[derive(Debug)]
 pub(crate) struct Bell {
-    fd: OwnedFd,
+    fd: EventFd,
     /// Whether somebody listens.
     armed: AtomicBool,
 }
 
 impl Bell {
     pub fn new() -> io::Result<Self> {
-        Ok(Self {
-            fd: eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?,
-            armed: AtomicBool::new(false),
-        })
+        Ok(Self { fd: EventFd::new()?, armed: AtomicBool::new(false) })
     }
 
     /// Call it after what there is to tell is in its place.
@@ -27,7 +24,7 @@ impl Bell {
         fence(Ordering::SeqCst);
         if self.armed.swap(false, Ordering::SeqCst) {
             // It cannot be full: it is rung once for each time that it is armed.
-            let _ = rustix::io::write(&self.fd, &1u64.to_ne_bytes());
+            let _ = self.fd.signal();
         }
     }
 }
@@ -55,9 +52,8 @@ impl Listener {
     /// Awake, for whatever reason.
     pub fn disarm(&mut self, bell: &Bell) {
         self.unread += u64::from(!bell.armed.swap(false, Ordering::SeqCst));
-        let mut rings = [0; 8];
-        if self.unread > 0 && rustix::io::read(&bell.fd, &mut rings).is_ok() {
-            self.unread -= u64::from_ne_bytes(rings);
+        if self.unread > 0 {
+            self.unread -= bell.fd.take().unwrap_or(0);
         }
     }
 }

@@ -18,7 +18,7 @@ pub fn open_socket(group: &Group) -> io::Result<UdpSocket> {
     // Binding fails while an IPv6 address is tentative.
     let own = group.from().and_then(|own| UdpSocket::bind((own, 0)).ok());
     let socket = own.map_or_else(|| UdpSocket::bind(any), Ok)?;
-    socket2::SockRef::from(&socket).set_recv_buffer_size(RECEIVE_BUFFER_BYTES)?;
+    electrode::sys::socket::Buffer::Receive.grow(&socket, RECEIVE_BUFFER_BYTES)?;
     Ok(socket)
 }
 
@@ -44,6 +44,10 @@ pub fn is_passing(error: &io::Error) -> bool {
             | Kind::Interrupted
             | Kind::ConnectionRefused
             | Kind::HostUnreachable
+            | Kind::NetworkDown
             | Kind::NetworkUnreachable
-    ) || matches!(error.raw_os_error(), Some(libc::ENOBUFS | libc::EINVAL | libc::EACCES | libc::EPERM))
+    ) || matches!(
+        error.raw_os_error(),
+        Some(libc::ENOBUFS | libc::EHOSTDOWN | libc::EINVAL | libc::EACCES | libc::EPERM)
+    )
 }
