@@ -80,7 +80,11 @@ impl Group {
             let number = std::process::id() << 8 | GROUPS.fetch_add(1, Ordering::Relaxed) & 0xff;
             let [_, _, x, y] = (number & 0xffff).to_be_bytes();
             let port = 16_384 + (number >> 16 & 0x3fff) as u16;
-            let members: Vec<SocketAddr> = (1..=members).map(|i| ([127, x, y, i], port).into()).collect();
+            let members = if electrode::sys::PORTABLE {
+                crate::platform::loopback_ports(members)?
+            } else {
+                (1..=members).map(|i| ([127, x, y, i], port).into()).collect()
+            };
             // A long-lived process may count round, and somebody may listen on every address.
             match members.iter().try_for_each(|addr| UdpSocket::bind(addr).map(drop)) {
                 Ok(()) => return Ok(Self::new(number, members)),
