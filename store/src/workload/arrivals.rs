@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 /// Has the calling thread woken when it asked to be: by default the kernel may be 50 us late, which would count as
 /// latency of what arrived meanwhile.
+#[cfg(target_os = "linux")]
 pub fn be_punctual() -> io::Result<()> {
     const SLACK_NS: libc::c_ulong = 1;
     // SAFETY: takes numbers only.
@@ -16,6 +17,12 @@ pub fn be_punctual() -> io::Result<()> {
         0 => Ok(()),
         _ => Err(io::Error::last_os_error()),
     }
+}
+
+/// Only Linux has a timer slack per thread.
+#[cfg(not(target_os = "linux"))]
+pub fn be_punctual() -> io::Result<()> {
+    Ok(())
 }
 
 /// The requests' arrival, and who may take them.

@@ -6,7 +6,10 @@ use std::ops::Range;
 use std::os::fd::AsRawFd;
 use std::time::Duration;
 
+use electrode::sys::PORTABLE;
+use electrode::sys::socket::{Buffer, MSG_WAITFORONE, mmsghdr, recvmmsg, sendmmsg};
 use electrode::udp_offload::{Control, cut_into, make_room, segment_of, take_joined};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::Look;
 use electrode_replica::client::is_passing;
@@ -28,7 +31,7 @@ pub struct BatchSocket {
     room: usize,
     /// The datagrams last received, as ranges of the buffer.
     datagrams: Vec<Range<usize>>,
-    headers: Vec<libc::mmsghdr>,
+    headers: Vec<mmsghdr>,
     vectors: Vec<libc::iovec>,
     controls: Vec<Control>,
     /// Whether neighbours of one length leave as one: until the kernel refuses it.
@@ -49,19 +52,13 @@ impl BatchSocket {
             headers: Vec::with_capacity(BATCH_MAX),
             vectors: Vec::with_capacity(BATCH_MAX),
             controls: vec![Control::default(); BATCH_MAX],
-            joining: true,
+            joining: !PORTABLE,
         }
     }
 
     /// For values that span many datagrams, whose bursts would overflow the default receive buffer.
     pub(super) fn for_fragments(socket: UdpSocket) -> Self {
-        let bytes: libc::c_int = 16 << 20;
-        let (fd, size) = (socket.as_raw_fd(), size_of_val(&bytes) as libc::socklen_t);
-        // The first is capped by `net.core.rmem_max`, and the second needs CAP_NET_ADMIN.
-        for option in [libc::SO_RCVBUF, libc::SO_RCVBUFFORCE] {
-            // SAFETY: the pointer and the size describe `bytes`.
-            unsafe { libc::setsockopt(fd, libc::SOL_SOCKET, option, (&raw const bytes).cast(), size) };
-        }
+        Buffer::Receive.force(&socket, 16 << 20);
         Self::new(socket, BATCH_MAX)
     }
 
@@ -84,7 +81,7 @@ impl BatchSocket {
     /// Waits for at least one datagram and takes those that are there; 0 if none came within the read
     /// timeout or the peer's port is closed.
     pub fn receive(&mut self) -> io::Result<usize> {
-        self.receive_with(libc::MSG_WAITFORONE)
+        self.receive_with(MSG_WAITFORONE)
     }
 
     /// The same, but it [looks](Look) for a while before it sleeps.
@@ -114,11 +111,11 @@ impl BatchSocket {
         // SAFETY: every header points to one iovec and one control buffer, and the iovec to a part of the buffer of its
         // own; all of them live in `self`, which is borrowed mutably for the call, and none is resized in it.
         let received = unsafe {
-            libc::recvmmsg(
+            recvmmsg(
                 self.socket.as_raw_fd(),
                 self.headers.as_mut_ptr(),
                 self.headers.len() as libc::c_uint,
-                flags,
+                flags as _,
                 std::ptr::null_mut(),
             )
         };
@@ -184,14 +181,14 @@ impl BatchSocket {
         // SAFETY: every header points to iovecs and a control message that live in `self`, of which none is resized in
         // the call; the kernel only reads what the iovecs point to, and the packets outlive the caller's loop.
         let sent = unsafe {
-            libc::sendmmsg(
+            sendmmsg(
                 self.socket.as_raw_fd(),
                 self.headers.as_mut_ptr(),
                 self.headers.len() as libc::c_uint,
                 0,
             )
         };
-        let packets = |header: &libc::mmsghdr| header.msg_hdr.msg_iovlen;
+        let packets = |header: &mmsghdr| -> usize { header.msg_hdr.msg_iovlen as _ };
         if sent >= 0 {
             return Ok(self.headers[..(sent as usize).max(1)].iter().map(packets).sum());
         }
@@ -223,29 +220,20 @@ fn joined(vectors: &[libc::iovec]) -> usize {
 }
 
 /// One datagram of all these.
-fn header_of(vectors: &mut [libc::iovec]) -> libc::mmsghdr {
+fn header_of(vectors: &mut [libc::iovec]) -> mmsghdr {
     // SAFETY: all zero is a valid mmsghdr: null pointers with zero lengths.
-    let mut header: libc::mmsghdr = unsafe { std::mem::zeroed() };
+    let mut header: mmsghdr = unsafe { std::mem::zeroed() };
     header.msg_hdr.msg_iov = vectors.as_mut_ptr();
-    header.msg_hdr.msg_iovlen = vectors.len();
+    header.msg_hdr.msg_iovlen = vectors.len() as _;
     header
 }
 
 /// Whether a datagram, or an error of an earlier send, is there within `time`.
 pub fn is_readable_within(socket: &UdpSocket, time: Duration) -> io::Result<bool> {
-    let mut poll = libc::pollfd { fd: socket.as_raw_fd(), events: libc::POLLIN, revents: 0 };
-    let time = libc::timespec {
-        tv_sec: time.as_secs() as libc::time_t,
-        tv_nsec: libc::c_long::from(time.subsec_nanos()),
-    };
-    // SAFETY: one initialised pollfd and a timespec; no signal mask.
-    match unsafe { libc::ppoll(&raw mut poll, 1, &raw const time, std::ptr::null()) } {
-        0 => Ok(false),
-        1.. => Ok(true),
-        _ => {
-            let error = io::Error::last_os_error();
-            if is_passing(&error) { Ok(false) } else { Err(error) }
-        }
+    let time = Timespec::try_from(time).ok();
+    match poll(&mut [PollFd::new(socket, PollFlags::IN)], time.as_ref()).map_err(io::Error::from) {
+        Err(error) if is_passing(&error) => Ok(false),
+        ready => Ok(ready? > 0),
     }
 }
 
@@ -298,7 +286,7 @@ mod tests {
         }
         assert_eq!(returned, packets);
         // Rows of 4, 1, 1, 1, 1 and 2, two of which a call takes: it was joined indeed.
-        assert!(calls <= 3, "{calls}");
+        assert!(PORTABLE || calls <= 3, "{calls}");
     }
 
     #[test]
