@@ -231,7 +231,7 @@ mod signals {
         /// Sleeps; true if a signal came.
         pub fn within(&self, time: Duration) -> bool {
             let time = libc::timespec {
-                tv_sec: time.as_secs() as libc::time_t,
+                tv_sec: time.as_secs() as _,
                 tv_nsec: libc::c_long::from(time.subsec_nanos()),
             };
             // SAFETY: an initialised set and time; nobody wants the details of the signal.
