@@ -48,6 +48,8 @@ pub const FLAG_ACK_LATER: u8 = 1;
 pub const FLAG_KEY_1: u8 = 2;
 /// In a Prepare: bytes that mean nothing may follow its payload, so that it is as long as the others of its train (F12).
 pub const FLAG_FILLED: u8 = 4;
+/// The bit of `leader_epoch` that marks an encrypted payload. Unlike a flag, it is kept in the kernel log.
+pub(crate) const EPOCH_ENCRYPTED: u16 = 0x8000;
 /// Prepares that leave as one packet at most.
 pub const TRAIN_MAX: usize = 16;
 

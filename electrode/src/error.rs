@@ -100,6 +100,12 @@ pub enum Error {
         /// The incarnation that the peer knows.
         known: u32,
     },
+    /// The kernel acknowledged a batch that this endpoint cannot decrypt. The member must stop, and recover its log from the others.
+    #[error("op {op} in the kernel log has a valid tag, but none of the keys decrypts it")]
+    Undecryptable {
+        /// The first op of the batch.
+        op: u64,
+    },
     /// A system call failed.
     #[error("{what}: {source}")]
     Io {

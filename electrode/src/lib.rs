@@ -97,7 +97,7 @@
 //! - By default, an ack means that the op is in memory. With [`Endpoint::keep_log`], it survives a process
 //!   crash. With [`Acks::ByCaller`](config::Acks::ByCaller), you can sync it to disk first.
 //! - Without keys ([`auth`]), only source addresses are checked, so the network must prevent spoofing. Keys
-//!   authenticate members, and [`config::EndpointConfig::client_keys`] clients. Nothing is encrypted.
+//!   authenticate members, and [`config::EndpointConfig::client_keys`] clients. Keys can also [encrypt](auth#encryption).
 //! - The library does not elect leaders. An [`Endpoint`] does not retransmit: use [`transport`], or let [`flow`] tell you when to.
 
 // In the order of the front page, which docs.rs keeps.

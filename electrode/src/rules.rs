@@ -244,9 +244,9 @@ pub fn commit_to_apply(commit_word: u64, epoch: Epoch, drained: OpNumber) -> OpN
     words::op_in_epoch(commit_word, epoch).min(drained)
 }
 
-/// L2: an ack echoes the leader's own opening.
+/// L2: an ack echoes the leader's own opening, with or without the mark of an encrypted payload.
 pub fn admit_leader_epoch(gate: Epoch, echoed: Epoch) -> Result<(), Verdict> {
-    if gate == echoed { Ok(()) } else { Err(Verdict::DropVoteStale) }
+    if gate.0 == echoed.0 & !crate::abi::EPOCH_ENCRYPTED { Ok(()) } else { Err(Verdict::DropVoteStale) }
 }
 
 /// L2: whether an op can have been acknowledged in this opening at all: the slot that its round had carries it,

@@ -35,6 +35,11 @@ impl OpNumber {
 pub struct Epoch(pub u16);
 
 impl Epoch {
+    /// Whether this `leader_epoch` of a header or log slot marks the payload as encrypted.
+    pub(crate) fn marks_encrypted(self) -> bool {
+        self.0 & crate::abi::EPOCH_ENCRYPTED != 0
+    }
+
     /// Largest epoch: 13 bits of the gate word.
     pub const MAX: u16 = (1 << abi::EPOCH_BITS) - 1;
 

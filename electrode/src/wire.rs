@@ -180,6 +180,10 @@ impl Header {
         usize::from(self.flags & abi::FLAG_KEY_1 != 0)
     }
 
+    pub(crate) fn set_key_slot(&mut self, slot: usize) {
+        self.flags = self.flags & !abi::FLAG_KEY_1 | if slot == 1 { abi::FLAG_KEY_1 } else { 0 };
+    }
+
     /// View of the sender.
     pub fn view(&self) -> View {
         View(self.view.get())

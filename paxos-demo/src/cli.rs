@@ -89,7 +89,13 @@ pub fn main() -> u8 {
     let program = Program::command().mut_subcommand("member", member::LaterRequest::augment_subcommands);
     #[cfg(not(electrode_server))]
     let program = program.mut_subcommands(testbed::augment);
-    let matches = program.get_matches();
+    let matches = program.mut_subcommand("key", key::augment).get_matches();
+    if let Some(key) = matches.subcommand_matches("key")
+        && let Ok(args) = KeyArgs::from_arg_matches(key)
+    {
+        let result = key::run(&args, key::encrypt_flag(key)).map_err(commands::CommandError::from);
+        return commands::exit_code(result.map(|()| EXIT_DONE), None);
+    }
     if let Some(member) = matches.subcommand_matches("member")
         && let Ok(request) = member::LaterRequest::from_arg_matches(member)
     {
@@ -159,7 +165,7 @@ pub enum Command {
     /// Run a long load test that checks resource growth, packet accounting and cleanup.
     #[cfg(not(electrode_server))]
     Soak(SoakArgs),
-    /// Create and rotate a group's authentication keys.
+    /// Create and rotate a group's keys for authentication and encryption.
     ///
     /// A group with a key file accepts a member's packet only if one of the group's keys authenticates it. Each replica
     /// reads its copy of the file at startup and on SIGHUP; `client status` shows the loaded keys. To rotate the key of
@@ -171,6 +177,7 @@ pub enum Command {
     ///   paxos-demo key drop FILE 1   # replicas reject the old key
     ///
     /// A replica drops packets that use a key it has not loaded yet. Its status counts them as drop_key.
+    /// To enable encryption, begin a rotation with `key add --encrypt`.
     #[command(subcommand, verbatim_doc_comment)]
     Key(KeyArgs),
     /// Run seeded, deterministic simulations with fault injection; exits with 1 if an invariant is violated.

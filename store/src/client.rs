@@ -107,7 +107,9 @@ impl Client {
                 Step::Done => unreachable!("only a reply completes a request"),
             };
             let Some(length) = receive(&self.socket, &mut *self.buffer, wait_until)? else { continue };
-            let Some(packet) = self.group.parse(&self.buffer[..length]) else { continue };
+            let Some(packet) = self.group.parse(self.group.decrypt(&mut self.buffer[..length])) else {
+                continue;
+            };
             match self.session.on_packet(&self.group, &packet, Instant::now()) {
                 Step::Done => return Ok(self.session.take_result(&packet)),
                 Step::Failed(error) => return Err(error.into()),

@@ -25,6 +25,9 @@
 /* In a Prepare: bytes that mean nothing may follow its payload, so that it is as long as the others of its train. */
 #define ELEC_FLAG_FILLED 4
 
+/* The bit of `leader_epoch` that marks an encrypted payload. The log keeps it, and an ack echoes it. */
+#define ELEC_EPOCH_ENCRYPTED 0x8000
+
 enum elec_kind {
 	/* leader -> followers: ops first..=last with their payload (VR section 4.1) */
 	ELEC_KIND_PREPARE = 1,

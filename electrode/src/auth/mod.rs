@@ -28,7 +28,19 @@
 //! | 1 | `Keys::new(old).with(new)?` | old | both |
 //! | 2 | `Keys::new(new).with(old)?` | new | both |
 //! | 3 | `Keys::new(new)` | new | new |
+//!
+//! # Encryption
+//!
+//! A key made with [`Key::with_encryption`] also encrypts the payloads of Prepares and application messages, in user space. The
+//! kernel programs copy, log and acknowledge the ciphertext. Rotate to such a key to enable encryption in a running group.
+//!
+//! - A Prepare grows by [`PREPARE_OVERHEAD_BYTES`]. Leave that much room, or it exceeds the MTU and takes the slow path.
+//! - Messages to and from clients are encrypted only with `client_keys`. Clients use a [`Cipher`].
+//! - The kernel read cache is off while any accepted key encrypts.
 
+pub(crate) mod cipher;
+#[cfg(test)]
+pub(crate) mod plant;
 pub mod tag;
 
 use std::fmt;
@@ -37,6 +49,7 @@ use std::hash::{Hash, Hasher};
 use siphasher::sip::SipHasher24;
 use zeroize::Zeroizing;
 
+pub use self::cipher::{Cipher, PREPARE_OVERHEAD_BYTES};
 use crate::error::{Error, Result};
 
 /// Bytes of a secret.
@@ -48,6 +61,21 @@ pub const SECRET_BYTES: usize = 16;
 pub struct Key {
     id: u32,
     secret: Zeroizing<[u8; SECRET_BYTES]>,
+    /// What tags are made with. A key that encrypts derives it, so that a member that expects plaintext accepts no ciphertext.
+    tag_secret: Zeroizing<[u8; SECRET_BYTES]>,
+    encrypts: bool,
+}
+
+/// Derives a secret with SipHash as the PRF. The inputs are shorter than any datagram, so no tag reveals the result.
+fn derive(secret: &[u8; SECRET_BYTES], label: &str) -> Zeroizing<[u8; SECRET_BYTES]> {
+    let mut derived = Zeroizing::new([0; SECRET_BYTES]);
+    for (half, suffix) in derived.as_chunks_mut::<8>().0.iter_mut().zip([b" 0", b" 1"]) {
+        let mut hasher = SipHasher24::new_with_key(secret);
+        hasher.write(label.as_bytes());
+        hasher.write(suffix);
+        *half = hasher.finish().to_le_bytes();
+    }
+    derived
 }
 
 impl Key {
@@ -60,21 +88,28 @@ impl Key {
                 "the secret of key {id} is all zeros; generate one from /dev/urandom"
             )));
         }
-        Ok(Self { id, secret })
+        Ok(Self { id, tag_secret: secret.clone(), secret, encrypts: false })
+    }
+
+    /// Makes this key [encrypt](self#encryption) as well as authenticate. All its holders must agree on that: each kind rejects the
+    /// other's tags.
+    #[must_use]
+    pub fn with_encryption(self) -> Self {
+        Self { tag_secret: derive(&self.secret, "encrypt"), encrypts: true, ..self }
+    }
+
+    /// Whether this key encrypts.
+    pub fn encrypts(&self) -> bool {
+        self.encrypts
     }
 
     /// The key of the same number by which clients of the group are known. It follows from this one, and nothing of this one follows
     /// from it: who has it cannot speak for a member.
     #[must_use]
     pub fn for_clients(&self) -> Self {
-        let mut secret = Zeroizing::new([0; SECRET_BYTES]);
-        for (half, name) in secret.as_chunks_mut::<8>().0.iter_mut().zip([b"client 0", b"client 1"]) {
-            let mut hasher = SipHasher24::new_with_key(&self.secret);
-            // Shorter than any datagram.
-            hasher.write(name);
-            *half = hasher.finish().to_le_bytes();
-        }
-        Self { id: self.id, secret }
+        let secret = derive(&self.secret, "client");
+        let key = Self { id: self.id, tag_secret: secret.clone(), secret, encrypts: false };
+        if self.encrypts { key.with_encryption() } else { key }
     }
 
     /// The secret, to be written into a file that nobody else may read.
@@ -95,7 +130,7 @@ impl Key {
     /// The secret as the programs have it.
     #[cfg(feature = "ebpf")]
     pub(crate) fn words(&self) -> [u64; 2] {
-        let (words, _) = self.secret.as_chunks::<8>();
+        let (words, _) = self.tag_secret.as_chunks::<8>();
         [u64::from_le_bytes(words[0]), u64::from_le_bytes(words[1])]
     }
 }
@@ -147,6 +182,11 @@ impl Keys {
     /// The key that datagrams leave with.
     pub fn sends_with(&self) -> &Key {
         &self.sends
+    }
+
+    /// Whether either key encrypts.
+    pub fn any_encrypts(&self) -> bool {
+        self.sends.encrypts || self.accepts.as_ref().is_some_and(Key::encrypts)
     }
 
     /// Both keys, by their places.

@@ -12,7 +12,7 @@ use siphasher::sip::SipHasher24;
 use zerocopy::{FromBytes, IntoBytes};
 
 use super::{Key, Keys};
-use crate::abi::{FLAG_KEY_1, Header, Kind, Verdict};
+use crate::abi::{Header, Kind, Verdict};
 use crate::types::{ReplicaId, ReplicaSet};
 
 /// Bytes of the header that the tag covers: all but itself.
@@ -21,7 +21,7 @@ pub const COVERED_BYTES: usize = offset_of!(Header, auth_tag);
 impl Key {
     /// The tag of a datagram. What `auth_tag` says does not matter.
     pub fn tag(&self, header: &Header, payload: &[u8]) -> u64 {
-        let mut hasher = SipHasher24::new_with_key(&self.secret);
+        let mut hasher = SipHasher24::new_with_key(&self.tag_secret);
         hasher.write(&header.as_bytes()[..COVERED_BYTES]);
         hasher.write(payload);
         hasher.finish()
@@ -29,7 +29,7 @@ impl Key {
 
     /// Makes the tag of a header: notes which key it is, then computes.
     pub fn seal(&self, header: &mut Header, payload: &[u8]) {
-        header.flags = header.flags & !FLAG_KEY_1 | if self.slot() == 1 { FLAG_KEY_1 } else { 0 };
+        header.set_key_slot(self.slot());
         header.auth_tag = self.tag(header, payload).into();
     }
 }
@@ -152,6 +152,16 @@ mod tests {
         Keys::new(key(6)).seal(&mut datagram);
         assert_eq!(admit(&both, &datagram), Err(Verdict::DropTag), "another key of the same parity");
         assert_eq!(admit(&Keys::new(key(5)), &datagram), Err(Verdict::DropKey));
+    }
+
+    #[test]
+    fn members_that_disagree_about_encryption_reject_each_other() {
+        let [plain, encrypting] = [key(4), key(4).with_encryption()].map(Keys::new);
+        for (sender, receiver) in [(&plain, &encrypting), (&encrypting, &plain)] {
+            let mut datagram = prepare(2, b"x");
+            sender.seal(&mut datagram);
+            assert_eq!(admit(receiver, &datagram), Err(Verdict::DropTag));
+        }
     }
 
     #[test]

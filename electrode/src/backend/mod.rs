@@ -18,6 +18,7 @@ use std::path::Path;
 use crate::abi::Verdict;
 use crate::answers::{Answer, Caller};
 use crate::auth::Keys;
+use crate::auth::cipher::Position;
 use crate::error::Result;
 use crate::net::Interface;
 use crate::types::{Epoch, OpNumber, ReplicaId, ReplicaSet, View};
@@ -70,6 +71,12 @@ pub struct Logged<'a> {
     pub leader_epoch: Epoch,
     /// The batch.
     pub payload: &'a [u8],
+}
+
+impl Logged<'_> {
+    pub(crate) fn position(&self) -> Position {
+        Position::new(self.view, self.first, self.last)
+    }
 }
 
 /// A round as the kernel counts it (L1).

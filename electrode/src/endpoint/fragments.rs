@@ -46,7 +46,7 @@ impl Reassembly {
 
 /// Whether a Message is a fragment of something.
 pub(super) fn is_fragment(message: &Header) -> bool {
-    message.last.get() != 0
+    message.last.get() != 0 && !message.leader_epoch().marks_encrypted()
 }
 
 #[cfg(test)]

@@ -85,13 +85,10 @@ impl Gate<'_> {
     /// [`Error::NotKept`] if `f` does not confirm an [`Event::Keep`].
     pub fn freeze(&mut self, f: &mut dyn FnMut(Event<'_>)) -> Result<OpNumber> {
         let endpoint = &mut *self.0;
-        if let Some(mut answers) = endpoint.answers() {
-            // L14: what follows may have others lead.
-            answers.allow_until(0, 0);
-            answers.clear();
-        }
+        // L14: what follows may have others lead.
+        endpoint.clear_read_cache();
         endpoint.path.freeze()?;
-        endpoint.drain(f);
+        endpoint.drain(f)?;
         endpoint.persist(f)?;
         endpoint.save_kernel_progress();
         endpoint.gate.state = GateState::Frozen;

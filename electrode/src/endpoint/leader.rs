@@ -235,7 +235,7 @@ impl Leader {
 
     /// Header check of L2 that needs no members: this opening, this view.
     pub fn is_for_us(&self, view: View, header: &Header) -> bool {
-        header.view() == view && header.leader_epoch() == self.epoch
+        header.view() == view && crate::rules::admit_leader_epoch(self.epoch, header.leader_epoch()).is_ok()
     }
 }
 

@@ -4,11 +4,12 @@
 //! consumed are handled here by the same rules. `elec_poll_message` delivers logged batches,
 //! completed rounds and application messages.
 //!
-//! [`Endpoint`] owns the socket, the fast path and five components: sender, receiver, gate, path monitor and
-//! read cache. Each component's state is private to its module.
+//! [`Endpoint`] owns the socket, the fast path and six components: sender, receiver, gate, path monitor, encryption
+//! and read cache. Each component's state is private to its module.
 
 #[cfg(feature = "tokio")]
 mod async_endpoint;
+mod encryption;
 mod fragments;
 mod gate;
 pub(crate) mod leader;
@@ -31,13 +32,14 @@ pub use self::open::Choice;
 pub use self::read_cache::{Again, Answers, Rests};
 pub use self::wait::Patience;
 
+use self::encryption::Encryption;
 use self::gate::GateControl;
 use self::leader::Leader;
 use self::monitor::PathMonitor;
 use self::read_cache::ReadCache;
 use self::receiver::Receiver;
 use self::sender::Sender;
-use crate::auth::Keys;
+use crate::auth::{Keys, PREPARE_OVERHEAD_BYTES};
 use crate::backend::FastPath;
 use crate::backend::Logged;
 use crate::clock::Clock;
@@ -218,6 +220,7 @@ pub struct Endpoint {
     leader: Leader,
     monitor: PathMonitor,
     read_cache: ReadCache,
+    encryption: Encryption,
     /// Events of the polls since the last wait: plain sockets take many polls for what batches bring at once.
     events_since_wait: usize,
     /// D4: when filters run out that were on this machine's interfaces at the opening, and may be an earlier life's.
@@ -272,7 +275,21 @@ impl Endpoint {
         self.path.set_keys(keys)?;
         self.config.keys = Some(keys.clone());
         self.config.client_keys = self.config.client_keys.take().map(|_| keys.for_clients());
+        if keys.any_encrypts() {
+            self.clear_read_cache();
+        }
+        self.encryption.set_keys(&self.config);
         Ok(())
+    }
+
+    /// Returns whether clients need a key ([`EndpointConfig::client_keys`]).
+    pub fn authenticates_clients(&self) -> bool {
+        self.config.client_keys.is_some()
+    }
+
+    /// The largest Prepare that stays within [`Self::payload_bytes_max`] if a rotation enables encryption.
+    pub(crate) fn prepare_bytes_max(&self) -> usize {
+        self.payload_bytes_max - self.config.keys.as_ref().map_or(0, |_| PREPARE_OVERHEAD_BYTES)
     }
 
     /// Returns the highest op that `peer` has acknowledged since the gate was opened. [`Gate::lead`] resets

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use socket2::Socket;
 
+use super::encryption::Encryption;
 use super::{Endpoint, GateControl, Leader, PathMonitor, Plants, ReadCache, Receiver, Sender};
 use crate::backend::FastPath;
 #[cfg(feature = "ebpf")]
@@ -143,6 +144,7 @@ impl Endpoint {
             leader: Leader::default(),
             monitor: PathMonitor::unlimited(&config),
             read_cache: ReadCache::default(),
+            encryption: Encryption::new(&config),
             config,
             payload_bytes_max,
             socket,

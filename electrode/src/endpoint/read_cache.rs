@@ -69,11 +69,18 @@ pub struct Answers<'a> {
 
 impl Endpoint {
     /// Returns the kernel read cache, or `None` if it is unavailable or disabled
-    /// ([`crate::config::EndpointConfig::answers`]).
+    /// ([`crate::config::EndpointConfig::answers`]), or while a key encrypts.
     #[doc(alias = "read_cache")]
     pub fn answers(&mut self) -> Option<Answers<'_>> {
-        let memory = self.path.answering()?;
+        let memory = self.path.answering().filter(|_| !self.encryption.is_on())?;
         Some(Answers { table: &mut self.read_cache, memory })
+    }
+
+    pub(super) fn clear_read_cache(&mut self) {
+        if let Some(mut answers) = self.answers() {
+            answers.allow_until(0, 0);
+            answers.clear();
+        }
     }
 }
 

@@ -71,7 +71,7 @@ impl Endpoint {
     /// Delivers the kernel log and about `budget` datagrams, and queues their acks.
     pub(super) fn receive(&mut self, budget: usize, f: &mut dyn FnMut(Event<'_>)) -> Result<()> {
         self.receiver.owns_log = false;
-        self.drain(f);
+        self.drain(f)?;
         let mut taken = 0;
         while taken < budget {
             let received = self.receive_batch(f)?;
@@ -105,17 +105,28 @@ impl Endpoint {
     }
 
     /// Delivers the kernel log (U2) and releases its slots.
-    pub(super) fn drain(&mut self, f: &mut dyn FnMut(Event<'_>)) {
+    pub(super) fn drain(&mut self, f: &mut dyn FnMut(Event<'_>)) -> Result<()> {
         if self.gate.state() != GateState::Follow || !self.path.appends() {
-            return;
+            self.encryption.on_drained();
+            return Ok(());
         }
         let from = self.receiver.follower.held;
         let (last_batch, stats) = (&mut self.receiver.last_batch, &mut self.stats);
-        let held = self.path.drain(from, &mut |logged: Logged<'_>| {
+        let (mut unreadable, has_keys) = (None, self.config.keys.is_some());
+        let tail = self.path.drain(from, &mut |logged: Logged<'_>| {
+            let payload = match has_keys && logged.leader_epoch.marks_encrypted() {
+                true => self.encryption.decrypt_logged(logged.position(), logged.payload),
+                false => Some(logged.payload),
+            };
+            let Some(payload) = payload.filter(|_| unreadable.is_none()) else {
+                unreadable.get_or_insert(logged.first.0);
+                return;
+            };
             last_batch.note(logged.view, logged.round_tag, logged.leader_epoch);
             stats.logged_by_kernel += 1;
-            f(logged.into());
+            f(Logged { payload, ..logged }.into());
         });
+        let held = unreadable.map_or(tail, |op| OpNumber(op - 1));
         if held != from {
             self.receiver.follower.held = held;
             if self.receiver.is_log_pinned {
@@ -124,6 +135,13 @@ impl Endpoint {
                 self.path.release(held);
             }
         }
+        if let Some(op) = unreadable {
+            // E2: every later drain fails too, so this member never votes without an op that it has acknowledged.
+            self.path.freeze()?;
+            return Err(Error::Undecryptable { op });
+        }
+        self.encryption.on_drained();
+        Ok(())
     }
 
     /// Has the caller persist the delivered entries. This must precede any ack, slot reuse or opening.
@@ -198,11 +216,32 @@ impl Endpoint {
             f(Event::Misconfigured { from, config_hash, keys_differ });
             return Ok(());
         }
-        let Some(kind) = header.kind() else { return Ok(()) };
         if let Err(verdict) = self.admit_name(header, payload) {
             self.stats.refuse(verdict);
             return Ok(());
         }
+        if !self.encryption.is_on() {
+            return self.on_plaintext(header, payload, from, f);
+        }
+        let client = (usize::from(header.sender) >= self.config.members.len()).then_some(from);
+        let (mut header, mut buffer) = (*header, std::mem::take(&mut self.encryption.buffer));
+        match self.encryption.decrypt(&mut header, payload, client, &mut buffer) {
+            Ok(payload) => self.on_plaintext(&header, payload, from, f)?,
+            Err(verdict) => self.stats.refuse(verdict),
+        }
+        self.encryption.buffer = buffer;
+        Ok(())
+    }
+
+    /// Processes an authenticated and decrypted datagram.
+    fn on_plaintext(
+        &mut self,
+        header: &Header,
+        payload: &[u8],
+        from: SocketAddr,
+        f: &mut dyn FnMut(Event<'_>),
+    ) -> Result<()> {
+        let Some(kind) = header.kind() else { return Ok(()) };
         if kind == Kind::Message {
             let sender = header.sender().filter(|sender| self.lives_at(*sender, from));
             if fragments::is_fragment(header) {
@@ -272,7 +311,8 @@ impl Endpoint {
     /// F4: rejects our own reflected packets, and checks the tags of members and clients that have keys.
     fn admit_name(&self, header: &Header, payload: &[u8]) -> std::result::Result<(), Verdict> {
         if usize::from(header.sender) >= self.config.members.len() {
-            let keys = self.config.client_keys.as_ref();
+            let keys =
+                self.config.client_keys.as_ref().filter(|_| !self.encryption.is_required_of_client(header));
             return keys.map_or(Ok(()), |keys| keys.admit_client(header, payload));
         }
         if header.sender == self.config.me.0 {
@@ -327,7 +367,7 @@ impl Endpoint {
     }
 
     fn on_prepare(&mut self, header: &Header, payload: &[u8], f: &mut dyn FnMut(Event<'_>)) -> Result<()> {
-        self.drain(f);
+        self.drain(f)?;
         if self.receiver.follower.arrive(header, payload) == Arrival::Next {
             self.take_over(f)?;
             // The kernel may have logged it between the look and the freeze.
@@ -342,7 +382,7 @@ impl Endpoint {
     fn take_over(&mut self, f: &mut dyn FnMut(Event<'_>)) -> Result<()> {
         if self.path.appends() && !self.receiver.owns_log && !self.plants().append_beside_kernel {
             self.path.freeze()?;
-            self.drain(f);
+            self.drain(f)?;
             self.receiver.owns_log = true;
             self.stats.taken_over += 1;
         }
@@ -366,7 +406,7 @@ impl Endpoint {
         if self.gate.state() != GateState::Follow || !self.receiver.follower.waits_for_gap() {
             return Ok(());
         }
-        self.drain(f);
+        self.drain(f)?;
         while let Some((header, payload)) = self.receiver.follower.next_early() {
             self.take_over(f)?;
             if header.first() == self.receiver.follower.held.next() {

@@ -17,7 +17,8 @@ use self::refusals::Refusals;
 use self::templates::Templates;
 use super::fragments::MARKER;
 use super::{Endpoint, Round};
-use crate::abi::{FLAG_ACK_LATER, Header};
+use crate::abi::{FLAG_ACK_LATER, Header, JUMBO_BYTES_MAX};
+use crate::auth::PREPARE_OVERHEAD_BYTES;
 use crate::backend::RoundSlot;
 use crate::config::EndpointConfig;
 use crate::error::{Error, Result};
@@ -123,10 +124,11 @@ impl Endpoint {
             threshold: round.threshold,
         });
         self.leader.begin(*round);
-        let header = self.prepare_header(round, payload.len());
-        if !self.add_to_gso_batch(round, header, payload) {
-            self.queue_prepares(round, &[(header, payload)]);
-        }
+        self.with_prepare(round, payload, |endpoint, (header, payload)| {
+            if !endpoint.add_to_gso_batch(round, header, payload) {
+                endpoint.queue_prepares(round, &[(header, payload)]);
+            }
+        });
         Ok(())
     }
 
@@ -168,17 +170,21 @@ impl Endpoint {
     #[doc(alias = "retransmit")]
     pub fn resend(&mut self, round: &Round, targets: ReplicaSet, payload: &[u8]) -> Result<()> {
         self.check_round(round, payload)?;
-        let header = self.prepare_header(round, payload.len());
         let targets = targets.intersection(self.monitor.peers(&self.config));
         self.queue_gso_batch();
-        let staged = self.queue_each(&[(header, payload)], targets);
+        let staged =
+            self.with_prepare(round, payload, |endpoint, prepare| endpoint.queue_each(&[prepare], targets));
         self.join_burst(&Round { targets, ..*round }, 1, [0..0, staged]);
         Ok(())
     }
 
-    fn check_round(&self, round: &Round, payload: &[u8]) -> Result<()> {
+    fn check_round(&mut self, round: &Round, payload: &[u8]) -> Result<()> {
         self.gate.require(GateState::Lead, "a Prepare")?;
         self.check_size(payload)?;
+        let max = JUMBO_BYTES_MAX - PREPARE_OVERHEAD_BYTES;
+        if payload.len() > max && self.encryption.for_members().is_some() {
+            return Err(Error::TooLarge { bytes: payload.len(), max });
+        }
         if round.first.0 == 0 || round.last < round.first || round.last.0 >> crate::abi::OP_BITS != 0 {
             return Err(Error::Round {
                 first: round.first.0,
@@ -189,7 +195,13 @@ impl Endpoint {
         Ok(())
     }
 
-    fn prepare_header(&self, round: &Round, payload_bytes: usize) -> Header {
+    /// Builds the round's Prepare, encrypted if the sending key requires it, and passes it to `queue`.
+    fn with_prepare<T>(
+        &mut self,
+        round: &Round,
+        payload: &[u8],
+        queue: impl FnOnce(&mut Self, Datagram<'_>) -> T,
+    ) -> T {
         let batch = Batch {
             view: self.gate.view(),
             first: round.first,
@@ -197,7 +209,16 @@ impl Endpoint {
             round_tag: round.tag,
             leader_epoch: self.gate.epoch(),
         };
-        self.sender.origin.prepare(&batch, round.commit, round.targets, payload_bytes as u16)
+        let mut header =
+            self.sender.origin.prepare(&batch, round.commit, round.targets, payload.len() as u16);
+        let mut buffer = std::mem::take(&mut self.encryption.buffer);
+        let payload = self.encryption.for_members().map_or(payload, |cipher| {
+            cipher.encrypt_prepare(&mut header, payload, &mut buffer);
+            &buffer
+        });
+        let queued = queue(self, (header, payload));
+        self.encryption.buffer = buffer;
+        queued
     }
 
     /// Queues a Commit, with which an idle leader announces its commit number to `targets` (F10).
@@ -260,9 +281,15 @@ impl Endpoint {
             }
             // Copying a header that was just written would stall the CPU, so the fields that vary are set in place.
             let staged = self.socket.stage(&[common.as_bytes(), payload]);
-            let (copy, _) =
+            let (copy, body) =
                 Header::mut_from_prefix(self.socket.staged_mut(&staged)).expect("a header was staged");
             (copy.payload_bytes, copy.round_tag) = (header.payload_bytes, header.round_tag);
+            if self.encryption.is_on()
+                && targets.is_empty()
+                && let Some(cipher) = self.encryption.for_client(to)
+            {
+                cipher.encrypt_message(copy, body);
+            }
             match self.sender.is_paced && !targets.is_empty() {
                 true => self.socket.queue(&staged, to),
                 false => self.socket.queue_joining(&staged, to),
@@ -371,7 +398,10 @@ impl Endpoint {
             self.share_with_tx_thread();
             if let Some(keys) = &self.config.keys {
                 // Here, and not where it is staged: a burst changes flags of what already waits.
-                self.socket.each_staged(|datagram| keys.seal(datagram));
+                self.socket.each_staged(|datagram| {
+                    self.encryption.encrypt_staged(datagram);
+                    keys.seal(datagram);
+                });
             }
             self.socket.flush().map_err(Error::io("sendmmsg"))?;
             self.sender.refusals.settle(&self.config.members, self.socket.refused());
@@ -404,6 +434,7 @@ impl Endpoint {
         let header = Header { targets: targets.mask().into(), ..*header };
         let mut whole = [header.as_bytes(), payload].concat();
         if let Some(keys) = &self.config.keys {
+            self.encryption.encrypt_staged(&mut whole);
             keys.seal(&mut whole);
         }
         let mut at = 0;

@@ -93,7 +93,7 @@ impl Transport {
     /// Queues a record with the entries after the previous record's, up to `index`.
     pub fn broadcast(&mut self, index: u64, record: Vec<u8>) {
         if let Some(leader) = &mut self.leader {
-            leader.append(index, record, self.endpoint.payload_bytes_max());
+            leader.append(index, record, self.endpoint.prepare_bytes_max());
         }
     }
 

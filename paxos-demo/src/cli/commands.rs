@@ -4,7 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use crate::cli::serve::{self, ServeError};
-use crate::cli::{ClientArgs, ClientRequestArgs, Command, EXIT_DONE, EXIT_FAILED, KeyArgs, StopError};
+use crate::cli::{ClientArgs, ClientRequestArgs, Command, EXIT_DONE, EXIT_FAILED, StopError};
 use crate::cli::{adopt, backup, check, get, log, member, reach, reload, restore, status, stop_replica};
 #[cfg(not(electrode_server))]
 use crate::lab::{self, cluster::supervise};
@@ -12,7 +12,6 @@ use crate::store::client::{Client, ClientError};
 use crate::store::session::Group;
 use electrode_replica::node::config::{ClusterConfig, ConfigError};
 use electrode_replica::node::key_file::KeyFileError;
-use electrode_replica::node::key_file::edit::{self, Step};
 
 /// Why a command failed: the text is for people.
 #[derive(Debug, thiserror::Error)]
@@ -123,7 +122,7 @@ pub fn run(command: Command) -> Result<u8, CommandError> {
         Command::Client(args) => return client(&args),
         Command::Stop(args) => stop_replica::stop(&args)?,
         Command::Reload(args) => return reload::reload(&args),
-        Command::Key(args) => key(&args)?,
+        Command::Key(args) => super::key::run(&args, None)?,
         Command::Member(args) => member::run(&args)?,
         Command::Backup(args) => backup::backup(&args)?,
         Command::Adopt(args) => adopt::adopt(&args)?,
@@ -154,28 +153,6 @@ pub fn run(command: Command) -> Result<u8, CommandError> {
         Command::Demo(args) => return Ok(lab::demo::run(&args, &on_signals()?)?),
     }
     Ok(EXIT_DONE)
-}
-
-/// Takes a key file one step further and says what comes next.
-fn key(args: &KeyArgs) -> Result<(), KeyFileError> {
-    let (file, step, next) = match args {
-        KeyArgs::New { file } => (file, Step::New, "copy it to every member and set key_file"),
-        KeyArgs::Add { file } => {
-            (file, Step::Add, "once every member has reloaded it, run `key send` with the new key")
-        }
-        KeyArgs::Send { file, id } => {
-            (file, Step::Send(*id), "once every member has reloaded it, run `key drop` with the old key")
-        }
-        KeyArgs::Drop { file, id } => (file, Step::Drop(*id), "reload it on every member"),
-        KeyArgs::Client { file, clients } => {
-            let ids = edit::give_clients(file, clients)?;
-            println!("{}: {ids}. Next: copy it to the clients and set client_key_file", clients.display());
-            return Ok(());
-        }
-    };
-    let ids = edit::take(file, step)?;
-    println!("{}: {ids}. Next: {next} (a replica reloads its key file on SIGHUP).", file.display());
-    Ok(())
 }
 
 fn client(args: &ClientArgs) -> Result<u8, CommandError> {

@@ -1,8 +1,10 @@
-//! Options of `key`.
+//! `paxos-demo key`.
 
 use std::path::PathBuf;
 
-use clap::Subcommand;
+use clap::{Arg, ArgAction, ArgMatches, Subcommand};
+use electrode_replica::node::key_file::edit::{self, Step};
+use electrode_replica::node::key_file::{KeyFile, KeyFileError};
 
 /// Steps of `key`.
 #[derive(Clone, Debug, Subcommand)]
@@ -38,4 +40,54 @@ pub enum KeyArgs {
         /// Key ID.
         id: u32,
     },
+}
+
+/// Adds the flags that [`KeyArgs`] cannot hold, because it is exhaustive and released.
+pub(super) fn augment(command: clap::Command) -> clap::Command {
+    let flag = |name: &'static str| Arg::new(name).long(name).action(ArgAction::SetTrue);
+    let encrypt = flag("encrypt")
+        .help("Encrypt with the new key, between members and to UDP clients. Requires client_key_file");
+    let no_encrypt = flag("no-encrypt")
+        .conflicts_with("encrypt")
+        .help("Only authenticate with the new key. Without either flag, it encrypts if the current key does");
+    command
+        .mut_subcommand("new", |new| new.arg(&encrypt))
+        .mut_subcommand("add", |add| add.args([&encrypt, &no_encrypt]))
+}
+
+/// The value of the flags that [`augment`] added.
+pub(super) fn encrypt_flag(matches: &ArgMatches) -> Option<bool> {
+    let (_, step) = matches.subcommand()?;
+    let is_set = |name| matches!(step.try_get_one(name), Ok(Some(true)));
+    is_set("encrypt").then_some(true).or(is_set("no-encrypt").then_some(false))
+}
+
+/// Takes a key file one step further and says what comes next.
+pub(super) fn run(args: &KeyArgs, encrypt: Option<bool>) -> Result<(), KeyFileError> {
+    let (file, step, next) = match args {
+        KeyArgs::New { file } if encrypt == Some(true) => (
+            file,
+            Step::New,
+            "run `key client`, copy both files to every member, and set key_file and client_key_file",
+        ),
+        KeyArgs::New { file } => (file, Step::New, "copy it to every member and set key_file"),
+        KeyArgs::Add { file } => {
+            (file, Step::Add, "once every member has reloaded it, run `key send` with the new key")
+        }
+        KeyArgs::Send { file, id } => (
+            file,
+            Step::Send(*id),
+            "once every member has reloaded it and any client keys are renewed, run `key drop` with the old key",
+        ),
+        KeyArgs::Drop { file, id } => (file, Step::Drop(*id), "reload it on every member"),
+        KeyArgs::Client { file, clients } => {
+            edit::give_clients(file, clients)?;
+            let keys = KeyFile::load(clients)?;
+            println!("{}: {keys}. Next: copy it to the clients and set client_key_file", clients.display());
+            return Ok(());
+        }
+    };
+    let keys = edit::apply(file, step, encrypt)?;
+    println!("{}: {keys}. Next: {next} (a replica reloads its key file on SIGHUP).", file.display());
+    Ok(())
 }

@@ -45,7 +45,8 @@ pub struct ClusterArgs {
     /// Keep the replicas' state here [default: a temporary directory].
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
-    /// Generate a group key and authenticate messages between replicas.
+    /// Generate a group key and authenticate messages between replicas. An existing keys.toml and clients.toml in
+    /// --data-dir are used instead, and may enable encryption.
     #[arg(long)]
     pub authenticated: bool,
     /// Run the replicas as this user, who becomes the owner of their directories; needs root.

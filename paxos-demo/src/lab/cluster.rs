@@ -52,6 +52,8 @@ use electrode_replica::node::process::NodeStatus;
 const PORT: u16 = 7100;
 /// The key file, in the cluster's directory.
 const KEY_FILE: &str = "keys.toml";
+/// If this file exists beside it, clients need its key.
+const CLIENT_KEY_FILE: &str = "clients.toml";
 /// How long a group may take to serve. It is a matter of milliseconds on an idle machine.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a replica may take to leave: it waits for the others where they need it.
@@ -156,6 +158,9 @@ impl Cluster {
             Place::Fabric(fabric) => Some(&**fabric),
             Place::Loopback { .. } => None,
         };
+        let client_key_file = std::path::absolute(dir.path().join(CLIENT_KEY_FILE)).ok();
+        config.client_key_file = client_key_file.filter(|file| spec.authenticated && file.exists());
+        Group::with_key_of(&config)?;
         let settings = Settings::write(dir.path(), &config, fabric)?;
         let key_file = dir.path().join(KEY_FILE);
         if spec.authenticated && !key_file.exists() {
@@ -299,7 +304,8 @@ impl Cluster {
 
     /// What the group looks like to a client.
     pub fn group(&self) -> Group {
-        Group::new(&self.config)
+        // The file was valid at the start. If it no longer is, the replicas ignore this client.
+        Group::with_key_of(&self.config).unwrap_or_else(|_| Group::new(&self.config))
     }
 
     /// `bridge` or `loopback`.

@@ -145,7 +145,8 @@ impl Remote {
         loop {
             let length =
                 tokio::time::timeout_at(until.into(), socket.recv(&mut buffer[..])).await.ok()?.ok()?;
-            if let Some(Packet::StatusReply { nonce, json }) = group.parse(&buffer[..length])
+            if let Some(Packet::StatusReply { nonce, json }) =
+                group.parse(group.decrypt(&mut buffer[..length]))
                 && nonce == asked
             {
                 return serde_json::from_slice(json).ok();
@@ -224,7 +225,7 @@ impl Remote {
                     Packet::parse(&reply).ok()
                 }
                 received = socket.recv(&mut buffer[..]) => match received {
-                    Ok(length) => group.parse(&buffer[..length]),
+                    Ok(length) => group.parse(group.decrypt(&mut buffer[..length])),
                     Err(error) => {
                         if !is_passing(&error) {
                             tokio::time::sleep_until(until.into()).await;

@@ -98,7 +98,7 @@ pub(crate) fn stream_state(
         }
         copy.ask()?;
         let Some(length) = receive(socket, &mut buffer, copy.deadline())? else { continue };
-        if let Some(Packet::Copy(part)) = group.parse(&buffer[..length])
+        if let Some(Packet::Copy(part)) = group.parse(group.decrypt(&mut buffer[..length]))
             && part.nonce == copy.nonce
         {
             if copy.is_superseded_by(&part) {

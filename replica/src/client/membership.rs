@@ -315,12 +315,11 @@ impl Membership {
             let Some((length, from)) = ignore_transient(self.socket.recv_from(&mut buffer))? else {
                 continue;
             };
-            match self.group.parse(&buffer[..length]) {
+            let datagram = self.group.decrypt(&mut buffer[..length]);
+            match self.group.parse(datagram) {
                 Some(Packet::Roster(roster)) => roll.hear(&roster, from),
                 Some(other) => hear(other),
-                None => {
-                    response(&buffer[..length]).into_iter().for_each(|response| roll.on_inspected(&response))
-                }
+                None => response(datagram).into_iter().for_each(|response| roll.on_inspected(&response)),
             }
         }
         let addresses: Vec<_> = roll.members().iter().map(|member| member.address).collect();

@@ -166,7 +166,7 @@ impl RawClient {
         let queue = Arc::clone(&consumer.queue);
         let stop = Arc::new(AtomicBool::new(false));
         let line = Line {
-            calls: Calls::new(members.clone(), 0),
+            calls: Calls::new(members.clone().without_key(), 0),
             rows: Rows::default(),
             group: members,
             socket,
@@ -284,9 +284,14 @@ impl Line {
             match self.socket.recv(buffer) {
                 Ok(length) => {
                     let now = Instant::now();
-                    self.rows.receive(&self.group, &buffer[..length], now, |packet| {
-                        self.calls.on_packet(packet, now);
-                    });
+                    self.rows.receive(
+                        &self.group,
+                        self.group.decrypt(&mut buffer[..length]),
+                        now,
+                        |packet| {
+                            self.calls.on_packet(packet, now);
+                        },
+                    );
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(count > 0),
                 Err(error) if is_passing(&error) => {}

@@ -16,6 +16,7 @@
 mod addresses;
 mod answers;
 mod copies;
+mod credential;
 mod cutting;
 mod discovery;
 mod download;
@@ -101,6 +102,8 @@ pub struct Session<C = ()> {
     first_asked: usize,
     /// The request, if it fits a datagram.
     packet: Vec<u8>,
+    /// Its authenticated or encrypted copy. Empty if it is sent as it is.
+    sealed: Vec<u8>,
     /// What the upload or download sends next.
     burst: Packets,
     upload: Option<Box<Upload>>,
@@ -176,6 +179,7 @@ impl<C> Session<C> {
             left: None,
             near: None,
             packet: Vec::new(),
+            sealed: Vec::new(),
             burst: Packets::default(),
             upload: None,
             download: None,
@@ -210,7 +214,7 @@ impl<C> Session<C> {
         Self { local: LOCAL, ..self }
     }
 
-    /// `member` is reached without a network, so a command of some datagrams goes to it in one packet.
+    /// `member` is reached without a network, so a command of some datagrams goes to it in one packet, and in plaintext.
     #[must_use]
     pub fn beside(self, member: usize) -> Self {
         Self { near: Some(member), ..self }
@@ -247,7 +251,8 @@ impl<C> Session<C> {
     pub fn packets(&self) -> impl Iterator<Item = &[u8]> {
         let single = match self.query() {
             Some((_, query)) => Some(&query[..]),
-            None => (self.upload.is_none() && self.download.is_none()).then_some(&self.packet[..]),
+            None if self.upload.is_some() || self.download.is_some() => None,
+            None => Some(if self.sealed.is_empty() { &self.packet[..] } else { &self.sealed[..] }),
         };
         let burst = self.burst.iter().take_while(move |_| single.is_none()).map(|(_, packet)| packet);
         single.filter(|packet| !packet.is_empty()).into_iter().chain(burst)
@@ -398,15 +403,17 @@ impl<C> Session<C> {
         if let Some(discovery) = &mut self.discovery {
             discovery.on_request_sent(now);
         }
-        let (attempt, wants_sack) = (self.copies.next_attempt(), !self.is_near());
+        let (attempt, is_local) = (self.copies.next_attempt(), self.is_near());
         let whole = match &mut self.upload {
             None => {
-                group.set_attempt(&mut self.packet, attempt);
+                ClientRequest::set_attempt(&mut self.packet[HEADER_BYTES..], attempt);
+                self.sealed.clear();
+                if !is_local {
+                    group.seal_copy(&self.packet, &mut self.sealed);
+                }
                 true
             }
-            Some(upload) => {
-                upload.write(group, (self.id, self.request), attempt, wants_sack, &mut self.burst)
-            }
+            Some(upload) => upload.write(group, (self.id, self.request), attempt, is_local, &mut self.burst),
         };
         // A window without the end of the command changes nothing, and is no copy that waits for an answer.
         if whole {
@@ -519,7 +526,7 @@ impl<C> Session<C> {
         {
             let command = request.command.to_vec();
             let request = ClientRequest { client: self.id, request: 1, attempt: 0, command: &command };
-            group.encode_request(&request, &mut self.packet);
+            group.prepare_request(&request, &mut self.packet);
         }
         self.copies = Copies::none(now);
         self.is_forgotten = false;

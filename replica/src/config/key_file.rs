@@ -10,6 +10,7 @@
 //! [[keys]]
 //! id = 2
 //! secret = "..."
+//! encrypt = true # optional
 //! ```
 //!
 //! One key, or two while they are being changed ([`electrode::auth`] says in which order). All members hold the
@@ -46,7 +47,7 @@ type Secret = Zeroizing<[u8; SECRET_BYTES]>;
 pub struct KeyFile {
     send: u32,
     /// One or two, in the order of the file.
-    keys: Vec<(u32, Secret)>,
+    keys: Vec<Key>,
 }
 
 /// Which keys are in use, by their ids: all that may be said of them.
@@ -139,13 +140,27 @@ impl KeyFile {
         text::decode(&bytes).and_then(parse::parse).map_err(|(line, reason)| at(line, reason))
     }
 
+    /// Like [`Self::load`], for a member. Encryption requires a client key, because otherwise anyone could request the plaintext.
+    pub fn load_for_member(path: &Path, clients_need_key: bool) -> Result<Self, KeyFileError> {
+        let file = Self::load(path)?;
+        match file.keys.iter().find(|key| key.encrypts() && !clients_need_key) {
+            None => Ok(file),
+            Some(key) => Err(KeyFileError::Step {
+                path: path.to_owned(),
+                reason: format!(
+                    "key {} encrypts, but clients could still read all data in plaintext: set client_key_file in cluster.toml and restart the replica",
+                    key.id()
+                ),
+            }),
+        }
+    }
+
     /// The keys for an endpoint.
     pub fn keys(&self) -> Keys {
-        let key = |(id, secret): &(u32, Secret)| Key::new(*id, **secret).expect("zeros were refused");
-        let (sends, others): (Vec<_>, Vec<_>) = self.keys.iter().partition(|(id, _)| *id == self.send);
-        let keys = Keys::new(key(sends[0]));
+        let (sends, others): (Vec<_>, Vec<_>) = self.keys.iter().partition(|key| key.id() == self.send);
+        let keys = Keys::new(sends[0].clone());
         match others[..] {
-            [other] => keys.with(key(other)).expect("keys of one parity were refused"),
+            [other] => keys.with(other.clone()).expect("keys of one parity were refused"),
             _ => keys,
         }
     }
@@ -153,19 +168,32 @@ impl KeyFile {
     /// What the clients of the group get: keys of the same numbers, by which nobody can speak for a member.
     #[must_use]
     pub fn for_clients(&self) -> Self {
-        let derived = |(id, secret): &(u32, Secret)| {
-            let key = Key::new(*id, **secret).expect("zeros were refused");
-            (*id, key.for_clients().secret().clone())
-        };
-        Self { send: self.send, keys: self.keys.iter().map(derived).collect() }
+        Self { send: self.send, keys: self.keys.iter().map(Key::for_clients).collect() }
     }
 
     /// Their ids.
     pub fn ids(&self) -> KeyIds {
-        let mut accepts: Vec<u32> = self.keys.iter().map(|(id, _)| *id).collect();
+        let mut accepts: Vec<u32> = self.keys.iter().map(Key::id).collect();
         accepts.sort_unstable();
         KeyIds { sends: self.send, accepts }
     }
+}
+
+/// The IDs, and which keys encrypt.
+impl fmt::Display for KeyFile {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.ids())?;
+        match self.keys.iter().find(|key| key.encrypts()) {
+            None => Ok(()),
+            Some(_) if self.keys.iter().all(Key::encrypts) => f.write_str(", encrypted"),
+            Some(key) => write!(f, ", encrypted only with key {}", key.id()),
+        }
+    }
+}
+
+fn new_key(id: u32, secret: &Secret, encrypts: bool) -> Key {
+    let key = Key::new(id, **secret).expect("zeros were refused");
+    if encrypts { key.with_encryption() } else { key }
 }
 
 impl fmt::Debug for KeyFile {

@@ -294,7 +294,7 @@ impl RawNode {
         // Logged now, because a repair of the data directory may explain a failure below.
         warnings.iter().for_each(|warning| tracing::warn!(replica = id.0, "{warning}"));
         tracing::info!("replica {id} on {}: {choice}", opened.endpoint().local_addr());
-        opened.keys().into_iter().for_each(|keys| tracing::info!("keys: {}", keys.held()));
+        opened.keys().into_iter().for_each(|keys| tracing::info!("keys: {}", keys.summary()));
         if options.drop_privileges {
             electrode::privileges::drop_all()?;
         }

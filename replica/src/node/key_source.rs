@@ -16,13 +16,15 @@ pub struct KeySource {
     path: PathBuf,
     asked: Arc<AtomicBool>,
     held: KeyIds,
+    /// The held keys, for the log.
+    summary: String,
     clients: Option<Group>,
 }
 
 impl KeySource {
     /// The file at `path`, read again whenever `asked` is set.
     pub fn new(path: PathBuf, asked: Arc<AtomicBool>) -> Self {
-        Self { path, asked, held: KeyIds::default(), clients: None }
+        Self { path, asked, held: KeyIds::default(), summary: String::new(), clients: None }
     }
 
     /// The file at `path`. From now on SIGHUP asks for it to be read, and no longer ends the process.
@@ -41,14 +43,26 @@ impl KeySource {
 
     fn adopt(&mut self, file: &KeyFile) {
         self.held = file.ids();
+        self.summary = file.to_string();
+        if file.keys().any_encrypts() {
+            self.summary += "; the kernel read cache is off, because it needs plaintext";
+        }
         if let Some(clients) = &self.clients {
-            clients.hold(file.for_clients().keys().sends_with().clone());
+            clients.hold(file.for_clients().keys().sends_with());
         }
     }
 
     /// Reads the file for the first time.
     pub fn read(&mut self) -> Result<KeyFile, KeyFileError> {
-        KeyFile::load(&self.path).inspect(|file| self.adopt(file))
+        self.read_for(true)
+    }
+
+    pub(super) fn read_for(&mut self, clients_need_key: bool) -> Result<KeyFile, KeyFileError> {
+        KeyFile::load_for_member(&self.path, clients_need_key).inspect(|file| self.adopt(file))
+    }
+
+    pub(super) fn summary(&self) -> &str {
+        &self.summary
     }
 
     /// Ids of the keys that are held.
@@ -71,14 +85,15 @@ impl KeySource {
         if !self.asked.swap(false, Ordering::Relaxed) {
             return None;
         }
-        let result = KeyFile::load(&self.path).map_err(ReloadError::from).and_then(|file| {
+        let file = KeyFile::load_for_member(&self.path, endpoint.authenticates_clients());
+        let result = file.map_err(ReloadError::from).and_then(|file| {
             endpoint.set_keys(&file.keys())?;
             self.adopt(&file);
             Ok(())
         });
         let report = match &result {
-            Ok(()) => format!("keys: {}", self.held),
-            Err(error) => format!("{error}. The keys are unchanged: {}", self.held),
+            Ok(()) => format!("keys: {}", self.summary),
+            Err(error) => format!("{error}. The keys are unchanged: {}", self.summary),
         };
         Some((result, report))
     }

@@ -106,7 +106,8 @@ impl<N> Builder<N> {
         if self.is_on_disk && (self.data_dir.is_none() || self.group.durability == Durability::Process) {
             return Err(OpenError::OnDiskSettings);
         }
-        let key_file = self.keys.as_mut().map(KeySource::read).transpose()?;
+        let needs_key = self.group.client_key_file.is_some();
+        let key_file = self.keys.as_mut().map(|keys| keys.read_for(needs_key)).transpose()?;
         let restore = match &self.backup {
             Some(_) if self.empty == Empty::Lost => return Err(BackupError::Replacement.into()),
             Some(file) => {
@@ -148,7 +149,6 @@ impl<N> Builder<N> {
             change(&mut config);
         }
         config.keys = key_file.map(|file| file.keys());
-        let needs_key = self.group.client_key_file.is_some();
         config.client_keys = config.keys.as_ref().filter(|_| needs_key).map(Keys::for_clients);
         let mut endpoint = match &stored.kernel_log {
             Some(log) => Endpoint::open_with_pinned_log(config, log.path())?,

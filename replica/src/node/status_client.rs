@@ -92,7 +92,8 @@ impl StatusClient {
                 (send_at, times) = (now + STATUS_RETRY, times + 1);
             }
             let Some(length) = receive(&socket, &mut buffer, send_at.min(deadline))? else { continue };
-            if let Some(Packet::StatusReply { nonce, json }) = self.group.parse(&buffer[..length])
+            if let Some(Packet::StatusReply { nonce, json }) =
+                self.group.parse(self.group.decrypt(&mut buffer[..length]))
                 && nonce & !0xff == base
                 && let Some(slot) = found.get_mut((nonce & 0xff) as usize)
             {

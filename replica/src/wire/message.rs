@@ -103,6 +103,8 @@ pub const fn part_bytes_max(payload_bytes_max: usize) -> usize {
     payload_bytes_max.saturating_sub(TRAVEL_BYTES)
 }
 
+// A full batch still fits a datagram and a log slot when it is encrypted.
+const _: () = assert!(PEER_MESSAGE_ROOM >= electrode::auth::PREPARE_OVERHEAD_BYTES);
 const _: () = assert!(REQUEST_HEADER_BYTES == 24 && REPLY_HEADER_BYTES == 32);
 const _: () = assert!(REPLY_HEADER_BYTES <= TRAVEL_BYTES && REQUEST_HEADER_BYTES <= TRAVEL_BYTES);
 

@@ -3,6 +3,7 @@
 mod admin;
 mod backup;
 mod diverge;
+mod encryption;
 mod example;
 mod identity;
 #[cfg(feature = "ebpf")]

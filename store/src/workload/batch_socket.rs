@@ -137,8 +137,8 @@ impl BatchSocket {
     }
 
     /// Datagram `i` of those last received.
-    pub fn datagram(&self, i: usize) -> &[u8] {
-        &self.buffer[self.datagrams[i].clone()]
+    pub fn datagram(&mut self, i: usize) -> &mut [u8] {
+        &mut self.buffer[self.datagrams[i].clone()]
     }
 
     /// Sends all packets, neighbours of one length as one that the stack cuts apart (UDP_SEGMENT). What the kernel

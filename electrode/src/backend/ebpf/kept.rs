@@ -12,9 +12,10 @@ use std::time::{Duration, Instant};
 use libbpf_rs::MapHandle;
 
 use super::grace::Grace;
-use super::memory::{Control, Slots};
+use super::memory::{Control, KeySlots, Slots};
 use super::object::failed;
 use super::{BUSY_PATIENCE, Ebpf};
+use crate::auth::Cipher;
 use crate::backend::Logged;
 use crate::backend::shared::{self, At, Log, Slot};
 use crate::error::{Error, Result};
@@ -23,6 +24,8 @@ use crate::types::{OpNumber, View};
 /// Names of the two maps. They change with the layout of what is in them: a log that another release wrote is none.
 const CONTROL: &str = "control-1";
 const SLOTS: &str = "slots-1";
+/// E2: the keys, if there are any. The key file may have changed by the time that the log is read.
+const KEYS: &str = "keys-1";
 
 /// The directory of a log that is in use, locked for as long.
 pub(crate) struct Pinned(#[expect(dead_code, reason = "the lock is what counts")] File);
@@ -55,10 +58,21 @@ impl Ebpf {
         remove(dir)?;
         create(dir)?;
         let lock = lock(dir, libc::LOCK_EX).map_err(|e| unavailable(dir, &e.to_string()))?;
+        if self.keys.is_some() {
+            self.key_slots.pin(&dir.join(KEYS)).map_err(|e| failed("pin the keys", &e))?;
+        }
         let pinned = self.slots.pin(&dir.join(SLOTS)).and_then(|()| self.control.pin(&dir.join(CONTROL)));
         pinned.map_err(|e| failed("pin the log", &e))?;
         self.pinned = Some(Pinned(lock));
         Ok(())
+    }
+
+    /// Freezes a pinned log, and returns whether the next process may need the keys to read it.
+    pub(super) fn leaves_unreleased_ops(&self) -> bool {
+        self.pinned.is_some() && {
+            shared::freeze(self);
+            self.gate().op.0 > self.control.released().load(Ordering::Acquire)
+        }
     }
 }
 
@@ -140,8 +154,20 @@ pub(crate) fn take(dir: &Path, from: OpNumber, view: View, sink: &mut dyn FnMut(
     if epoch != u64::from(gate.epoch.0) || first != from.next() {
         return Ok(false);
     }
-    shared::drain(&left, from, sink);
-    Ok(true)
+    let has_keys = dir.join(KEYS).try_exists().map_err(Error::io("looking for the pinned keys"))?;
+    let keys = has_keys.then(|| KeySlots::new(map(KEYS)?)).transpose()?;
+    let mut ciphers = [0, 1].map(|slot| keys.as_ref()?.cipher(slot));
+    let (mut is_readable, mut plaintext) = (true, Vec::new());
+    shared::drain(&left, from, &mut |logged| {
+        let is_encrypted = has_keys && logged.leader_epoch.marks_encrypted();
+        let decrypts =
+            |cipher: &mut Cipher| cipher.decrypt_prepare(logged.position(), logged.payload, &mut plaintext);
+        is_readable &= !is_encrypted || ciphers.iter_mut().flatten().any(decrypts);
+        if is_readable {
+            sink(if is_encrypted { Logged { payload: &plaintext, ..logged } } else { logged });
+        }
+    });
+    Ok(is_readable)
 }
 
 /// Takes the log's names away, and with them the log once no process has it.

@@ -18,7 +18,7 @@ use electrode_bpf::types::{
 use libbpf_rs::{MapCore, MapHandle};
 
 use super::layout::SLOT_HEADER_BYTES;
-use crate::auth::Key;
+use crate::auth::{Cipher, Key};
 use crate::backend::shared::{At, Slot};
 use crate::backend::{Logged, RoundSlot};
 use crate::error::{Error, Result};
@@ -253,6 +253,17 @@ impl KeySlots {
                 AtomicU64::from_ptr(&raw mut (*key).id),
             ]
         }
+    }
+
+    pub(super) fn pin(&self, path: &Path) -> libbpf_rs::Result<()> {
+        self.0.pin(path)
+    }
+
+    /// The cipher of the key in a slot, unless that is wiped.
+    pub(super) fn cipher(&self, slot: usize) -> Option<Cipher> {
+        let [_, k0, k1, id] = self.words(slot).map(|word| word.load(Ordering::Acquire));
+        let key = Key::new(id as u32, (u128::from(k1) << 64 | u128::from(k0)).to_le_bytes()).ok()?;
+        Some(Cipher::new(&key))
     }
 
     /// No program takes the key from now on; those that run may still have it.

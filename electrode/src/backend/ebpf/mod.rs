@@ -101,7 +101,7 @@ impl Drop for Ebpf {
     fn drop(&mut self) {
         // Without hooks this is the process of a simulation, and it dies as one that is killed: its programs may
         // outlive it, and its keys with them.
-        if self.hooks.take().is_some() {
+        if self.hooks.take().is_some() && !self.leaves_unreleased_ops() {
             (0..2).for_each(|slot| self.key_slots.wipe(slot));
         }
     }

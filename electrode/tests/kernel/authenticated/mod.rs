@@ -3,6 +3,7 @@
 //! and the counters tell what was refused.
 
 mod acks;
+mod encrypted;
 mod flood;
 mod follower;
 mod half;

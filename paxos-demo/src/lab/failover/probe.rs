@@ -135,7 +135,7 @@ fn probe(socket: &UdpSocket, group: &Group, served: &Sender<Served>, stop: &Atom
             continue;
         }
         let Ok(length) = socket.recv(&mut buffer) else { continue };
-        if let Some(reply) = group.parse_reply(&buffer[..length])
+        if let Some(reply) = group.parse_reply(group.decrypt(&mut buffer[..length]))
             && let Some(called) = under_way.remove(&reply.client)
             && reply.status == ReplyStatus::Ok
         {

@@ -2,6 +2,7 @@
 //! what a group says that got its keys by half.
 
 mod clients;
+mod encryption;
 mod half;
 mod neighbour;
 mod rotation;

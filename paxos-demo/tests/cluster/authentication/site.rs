@@ -41,6 +41,11 @@ impl Site {
         Self { cluster, asker }
     }
 
+    /// Reads the client key again.
+    pub fn reconnect(&mut self) {
+        self.asker = self.cluster.client().unwrap();
+    }
+
     /// What all replicas say of themselves.
     pub fn statuses(&mut self) -> Vec<NodeStatus> {
         self.wait("an answer of each replica", |statuses| statuses.iter().all(Option::is_some))

@@ -2,6 +2,7 @@
 
 use std::io::{self, Read};
 use std::net::SocketAddr;
+use std::os::fd::AsRawFd;
 
 use electrode::abi::{HEADER_BYTES, Header};
 use electrode::fabric::NetNs;
@@ -42,6 +43,32 @@ impl Ear {
         socket.set_nonblocking(true).unwrap();
         socket.set_recv_buffer_size(4 << 20).unwrap();
         Self { socket, members: members.to_vec() }
+    }
+
+    /// A capture whose buffer holds all traffic of a test.
+    pub fn lossless(switch: &NetNs) -> Self {
+        let (ear, bytes) = (Self::new(switch, &[]), 512_i32 << 20);
+        // SAFETY: the option takes an int, which outlives the call.
+        let result = unsafe {
+            libc::setsockopt(
+                ear.socket.as_raw_fd(),
+                libc::SOL_SOCKET,
+                libc::SO_RCVBUFFORCE,
+                (&raw const bytes).cast(),
+                4,
+            )
+        };
+        assert_eq!(result, 0);
+        ear
+    }
+
+    /// Whether any frame since the last call contains `text`.
+    pub fn has_seen(&mut self, text: &[u8]) -> bool {
+        let (mut frame, mut found) = (vec![0; 1 << 17], false);
+        while let Ok(length) = self.socket.read(&mut frame) {
+            found = found || frame[..length].windows(text.len()).any(|window| window == text);
+        }
+        found
     }
 
     /// The next datagram from member to member, if one is there.

@@ -122,6 +122,30 @@ fn members_with_equal_keys_replicate_and_a_wrong_key_is_counted() {
 }
 
 #[test]
+fn encryption_is_enabled_while_large_entries_are_in_flight() {
+    use electrode::auth::{Key, Keys};
+    let (old, new) = (Key::new(1, [1; 16]).unwrap(), Key::new(2, [2; 16]).unwrap().with_encryption());
+    let both = |sends: &Key, accepts: &Key| Keys::new(sends.clone()).with(accepts.clone()).unwrap();
+    for mut group in [Group::over_udp(Acks::Kernel)].into_iter().chain(Group::over_ebpf(Acks::Kernel)) {
+        for (id, storage) in [1, 2, 3].map(|id| (id, group.stop(id))) {
+            let mut config = group.config(id);
+            config.endpoint.keys = Some(Keys::new(old.clone()));
+            group.start_with(id, storage, config);
+        }
+        group.elect(1, ALL);
+        for keys in [both(&old, &new), both(&new, &old), Keys::new(new.clone())] {
+            for id in [1, 2, 3] {
+                group.at(1).propose(vec![7; 100_000]);
+                group.at(1).step();
+                group.at(id).node.set_keys(&keys).unwrap();
+            }
+            group.converge(1, ALL);
+        }
+        assert_eq!(group.at(3).applied.iter().filter(|data| data[..] == [7; 100_000]).count(), 9);
+    }
+}
+
+#[test]
 fn a_follower_that_stops_acknowledging_returns_to_raft() {
     let mut group = Group::over_udp(Acks::AfterSync);
     group.at(1).propose("entry");

@@ -126,8 +126,8 @@ impl Membership {
         let end = Instant::now() + STEP;
         while Instant::now() < end {
             let Some(length) = receive(&self.socket, &mut buffer, end)? else { continue };
-            if let Some(response) =
-                response(&buffer[..length]).filter(|r| r.nonce == nonce && r.member.index() < addresses.len())
+            if let Some(response) = response(self.group.decrypt(&mut buffer[..length]))
+                .filter(|r| r.nonce == nonce && r.member.index() < addresses.len())
             {
                 latest.insert(response.member, response);
             }

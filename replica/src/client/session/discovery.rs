@@ -103,7 +103,8 @@ impl<C> Session<C> {
         discovery.remaining = discovery.remaining.without(member);
         discovery.due = if discovery.remaining.is_empty() { next_at } else { now };
         let mut datagram = Vec::new();
-        group.encode_have(&Have::leader_query(self.id, members), &mut datagram);
+        let is_local = self.near == Some(member.index());
+        group.append(&mut datagram, is_local, |out| Have::leader_query(self.id, members).encode(out));
         discovery.query = Some((member.index(), datagram));
         Step::Send
     }

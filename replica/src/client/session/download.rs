@@ -159,7 +159,7 @@ impl Download {
         out.clear();
         for (offset, fragments) in self.requests.drain(..) {
             let have = Have::for_block(client, request, offset, fragments);
-            out.push_with(0, |out| group.append(out, |out| have.encode(out)));
+            out.push_with(0, |out| group.append(out, self.path.is_none(), |out| have.encode(out)));
         }
     }
 

@@ -2,22 +2,23 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use electrode::abi::{HEADER_BYTES, Header};
 use electrode::auth::{self, Key};
 use electrode::types::{ReplicaSet, View};
 use electrode::wire::{self, Origin};
-use zerocopy::{FromBytes, IntoBytes};
+use zerocopy::IntoBytes;
 
 use super::addresses::Addresses;
+use super::credential::Credential;
 use super::discovery::Sweeps;
 use super::flow::Paths;
 use crate::config::ClusterConfig;
 use crate::config::key_file::{KeyFile, KeyFileError};
 use crate::core::large;
-use crate::wire::message::{self, ClientReply, ClientRequest, GetCopy, Have, Packet};
+use crate::wire::message::{self, ClientReply, ClientRequest, GetCopy, Packet};
 use crate::wire::place::Places;
 
 /// A payload that any network holds: IPv6 has packets of 1280 bytes everywhere, IPv4 nearly so.
@@ -39,7 +40,7 @@ pub struct Group {
     /// Whom reads ask first, whoever leads.
     reads_at: Option<usize>,
     /// What all clones ask with.
-    key: Arc<RwLock<Option<Key>>>,
+    key: Credential,
     sweeps: Arc<Mutex<Sweeps>>,
     paths: Arc<Mutex<Paths>>,
     /// The mask of the members that are known to be removed for good.
@@ -78,7 +79,7 @@ impl Group {
             from: None,
             voters: config.voters(),
             reads_at: None,
-            key: Arc::default(),
+            key: Credential::default(),
             sweeps: Arc::default(),
             paths: Arc::default(),
             removed: Arc::default(),
@@ -89,23 +90,19 @@ impl Group {
     pub fn with_key_of(config: &ClusterConfig) -> Result<Self, KeyFileError> {
         let group = Self::new(config);
         if let Some(path) = &config.client_key_file {
-            group.hold(KeyFile::load(path)?.keys().sends_with().clone());
+            group.hold(KeyFile::load(path)?.keys().sends_with());
         }
         Ok(group)
     }
 
     /// Clients ask with this key from now on.
-    pub(crate) fn hold(&self, key: Key) {
-        *self.key.write().unwrap_or_else(PoisonError::into_inner) = Some(key);
+    pub(crate) fn hold(&self, key: &Key) {
+        self.key.set(key);
     }
 
-    /// Makes the tag of a datagram, where clients have a key.
-    fn seal(&self, datagram: &mut [u8]) {
-        if let Some(key) = &*self.key.read().unwrap_or_else(PoisonError::into_inner)
-            && let Ok((header, payload)) = Header::mut_from_prefix(datagram)
-        {
-            key.seal(header, payload);
-        }
+    /// The same group for sessions whose payloads the caller puts into datagrams of its own.
+    pub(crate) fn without_key(self) -> Self {
+        Self { key: Credential::default(), ..self }
     }
 
     /// The same group for clients beside a member, who send from its address: a host may have routes that go by who sends.
@@ -225,22 +222,20 @@ impl Group {
     /// Writes a datagram into `out`: header, then what `body` appends.
     pub(crate) fn encode(&self, out: &mut Vec<u8>, body: impl FnOnce(&mut Vec<u8>)) {
         out.clear();
-        self.append(out, body);
+        self.append(out, false, body);
     }
 
-    /// Appends a datagram to `out`.
-    pub(super) fn append(&self, out: &mut Vec<u8>, body: impl FnOnce(&mut Vec<u8>)) {
-        self.seal(self.append_unsealed(out, body));
-    }
-
-    fn append_unsealed<'a>(&self, out: &'a mut Vec<u8>, body: impl FnOnce(&mut Vec<u8>)) -> &'a mut [u8] {
+    /// Appends a datagram to `out`. It is authenticated or encrypted, unless it stays in this process.
+    pub(super) fn append(&self, out: &mut Vec<u8>, is_local: bool, body: impl FnOnce(&mut Vec<u8>)) {
         let start = out.len();
         out.resize(start + HEADER_BYTES, 0);
         body(out);
         let payload_bytes = (out.len() - start - HEADER_BYTES) as u16;
         let header = self.origin.message(View(0), ReplicaSet::EMPTY, payload_bytes);
         out[start..start + HEADER_BYTES].copy_from_slice(header.as_bytes());
-        &mut out[start..]
+        if !is_local {
+            self.key.seal(&mut out[start..]);
+        }
     }
 
     /// Writes the datagram of a payload into `out`.
@@ -253,29 +248,26 @@ impl Group {
         if short { self.payload_bytes_max.min(SHORT_BYTES) } else { self.payload_bytes_max }
     }
 
-    /// Writes the datagram of a leader query into `out`.
-    pub(super) fn encode_have(&self, have: &Have, out: &mut Vec<u8>) {
-        self.encode(out, |out| have.encode(out));
-    }
-
     /// Writes a request's datagram into `out`. The command was checked.
     pub fn encode_request(&self, request: &ClientRequest<'_>, out: &mut Vec<u8>) {
         self.prepare_request(request, out);
-        self.seal(out);
+        self.key.seal(out);
     }
 
-    /// Like [`Self::encode_request`], but leaves authentication to [`Self::set_attempt`].
+    /// Like [`Self::encode_request`], but leaves the key to [`Self::seal_copy`].
     pub(super) fn prepare_request(&self, request: &ClientRequest<'_>, out: &mut Vec<u8>) {
         out.clear();
-        self.append_unsealed(out, |out| {
+        self.append(out, true, |out| {
             request.encode(out).expect("a checked command is shorter than 64 KiB");
         });
     }
 
-    /// Makes another copy of a request's datagram.
-    pub(super) fn set_attempt(&self, datagram: &mut [u8], attempt: u16) {
-        ClientRequest::set_attempt(&mut datagram[HEADER_BYTES..], attempt);
-        self.seal(datagram);
+    /// Writes an authenticated or encrypted copy of a datagram into `out`, if there is a key.
+    pub(super) fn seal_copy(&self, datagram: &[u8], out: &mut Vec<u8>) {
+        if self.key.exists() {
+            datagram.clone_into(out);
+            self.key.seal(out);
+        }
     }
 
     /// Writes a status request's datagram into `out`: as long as a datagram may be, for so may the reply.
@@ -297,7 +289,12 @@ impl Group {
         self.encode(out, |out| question.encode(out));
     }
 
-    /// The application's part of a datagram of this group; `None` for anything else.
+    /// Decrypts a received datagram in place, if the client key encrypts. The result is empty if the datagram is not authentic.
+    pub fn decrypt<'a>(&self, datagram: &'a mut [u8]) -> &'a [u8] {
+        if self.key.open(datagram) { datagram } else { &[] }
+    }
+
+    /// The application's part of a [decrypted](Self::decrypt) datagram of this group; `None` for anything else.
     pub fn parse<'a>(&self, datagram: &'a [u8]) -> Option<Packet<'a>> {
         self.parse_whole(datagram).map(|(_, packet)| packet)
     }

@@ -31,7 +31,7 @@ fn attempt(datagram: &[u8]) -> u16 {
 /// The copy that would be sent now, as the first one was.
 fn as_first(session: &Session) -> Vec<u8> {
     let mut copy = packet(session).to_vec();
-    group().set_attempt(&mut copy, 1);
+    ClientRequest::set_attempt(&mut copy[HEADER_BYTES..], 1);
     copy
 }
 

@@ -184,12 +184,12 @@ impl Upload {
         group: &Group,
         (client, request): (u64, u64),
         attempt: u16,
-        wants_sack: bool,
+        is_local: bool,
         out: &mut Packets,
     ) -> bool {
         let (total, fragment_bytes) = (self.command.len(), self.payload_bytes - PART_HEADER_BYTES);
         let is_copy = self.blocks.iter().any(|block| block.end == total);
-        let flag = if wants_sack { Sack::FLAG } else { 0 };
+        let flag = if is_local { 0 } else { Sack::FLAG };
         out.clear();
         for block in self.blocks.drain(..) {
             for offset in block.clone().step_by(fragment_bytes) {
@@ -203,7 +203,7 @@ impl Upload {
                     asks: end == block.end,
                     bytes: &self.command[offset..end],
                 };
-                out.push_with(0, |out| group.append(out, |out| part.encode(out)));
+                out.push_with(0, |out| group.append(out, is_local, |out| part.encode(out)));
             }
         }
         is_copy

@@ -8,7 +8,7 @@ use electrode::auth::SECRET_BYTES;
 use tempfile::NamedTempFile;
 use zeroize::Zeroizing;
 
-use super::{KeyFile, KeyFileError, KeyIds, Secret, open, parse};
+use super::{KeyFile, KeyFileError, KeyIds, Secret, new_key, open, parse};
 
 /// One step of a key's life.
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
@@ -25,10 +25,15 @@ pub enum Step {
 
 /// Carries out a step: the file is there with all of it, or as it was. Returns what it holds then.
 pub fn take(path: &Path, step: Step) -> Result<KeyIds, KeyFileError> {
+    apply(path, step, None).map(|file| file.ids())
+}
+
+/// Like [`take`], but `encrypt` says whether a new key encrypts. By default, it does if the file's other key does.
+pub fn apply(path: &Path, step: Step, encrypt: Option<bool>) -> Result<KeyFile, KeyFileError> {
     if step == Step::New {
-        let file = KeyFile { send: 1, keys: vec![(1, random()?)] };
+        let file = KeyFile { send: 1, keys: vec![new_key(1, &random()?, encrypt == Some(true))] };
         return match save(path, &file, None) {
-            Ok(()) => Ok(file.ids()),
+            Ok(()) => Ok(file),
             Err(KeyFileError::Write { source, path }) if source.kind() == ErrorKind::AlreadyExists => {
                 let reason = "already exists and was not changed";
                 Err(KeyFileError::Step { path, reason: reason.to_owned() })
@@ -41,9 +46,10 @@ pub fn take(path: &Path, step: Step) -> Result<KeyIds, KeyFileError> {
     let owner = open(&path)?.1;
     let mut file = KeyFile::load(&path)?;
     let fresh = random()?;
-    change(&mut file, step, fresh).map_err(|reason| KeyFileError::Step { path: path.clone(), reason })?;
+    change(&mut file, step, &fresh, encrypt)
+        .map_err(|reason| KeyFileError::Step { path: path.clone(), reason })?;
     save(&path, &file, Some(owner))?;
-    Ok(file.ids())
+    Ok(file)
 }
 
 /// Writes what clients of the group need into a file of its own, over the one of before.
@@ -66,7 +72,7 @@ pub fn give_clients(path: &Path, clients: &Path) -> Result<KeyIds, KeyFileError>
 }
 
 /// The step in memory; `fresh` is a secret that was never used.
-fn change(file: &mut KeyFile, step: Step, fresh: Secret) -> Result<(), String> {
+fn change(file: &mut KeyFile, step: Step, fresh: &Secret, encrypt: Option<bool>) -> Result<(), String> {
     let ids = file.ids();
     let has = |id: u32| ids.accepts.contains(&id);
     match step {
@@ -76,7 +82,11 @@ fn change(file: &mut KeyFile, step: Step, fresh: Secret) -> Result<(), String> {
         }
         Step::Add => {
             // The next number has the other parity, the last one too.
-            file.keys.push((file.keys[0].0.wrapping_add(1), fresh));
+            file.keys.push(new_key(
+                file.keys[0].id().wrapping_add(1),
+                fresh,
+                encrypt.unwrap_or(file.keys[0].encrypts()),
+            ));
         }
         Step::Send(id) | Step::Drop(id) if !has(id) => {
             return Err(format!("there is no key {id} (the file {ids})"));
@@ -85,7 +95,7 @@ fn change(file: &mut KeyFile, step: Step, fresh: Secret) -> Result<(), String> {
         Step::Drop(id) if id == file.send => {
             return Err(format!("key {id} is the sending key: switch to another key first"));
         }
-        Step::Drop(id) => file.keys.retain(|(other, _)| *other != id),
+        Step::Drop(id) => file.keys.retain(|key| key.id() != id),
     }
     Ok(())
 }

@@ -7,12 +7,12 @@
 use std::fmt::Write as _;
 use std::ops::Range;
 
-use electrode::auth::SECRET_BYTES;
+use electrode::auth::{Key, SECRET_BYTES};
 use serde::Deserialize;
 use toml::Spanned;
 use zeroize::Zeroizing;
 
-use super::{KeyFile, Secret};
+use super::{KeyFile, Secret, new_key};
 use crate::config::line_of;
 use crate::config::text::{Flaw, invisible};
 
@@ -28,6 +28,8 @@ struct Raw {
 struct RawKey {
     id: Spanned<u32>,
     secret: Spanned<Zeroizing<String>>,
+    #[serde(default)]
+    encrypt: bool,
 }
 
 pub(super) fn parse(text: &str) -> Result<KeyFile, Flaw> {
@@ -40,16 +42,16 @@ pub(super) fn parse(text: &str) -> Result<KeyFile, Flaw> {
         let reason = format!("{} keys: expected one, or two during a key rotation", listed.len());
         return Err(at(raw.keys.span(), reason));
     }
-    let mut keys: Vec<(u32, Secret)> = Vec::new();
+    let mut keys: Vec<Key> = Vec::new();
     for key in listed {
         let id = *key.id.get_ref();
         let bytes = secret(key.secret.get_ref())
             .map_err(|reason| at(key.secret.span(), format!("secret of key {id}: {reason}")))?;
-        if let Some((other, before)) = keys.first() {
-            if *other == id {
+        if let Some((other, before)) = keys.first().map(|key| (key.id(), key.secret())) {
+            if other == id {
                 return Err(at(key.id.span(), format!("key {id} is listed twice")));
             }
-            if *other & 1 == id & 1 {
+            if other & 1 == id & 1 {
                 let reason = format!(
                     "keys {other} and {id} conflict: one must have an even ID and the other an odd ID"
                 );
@@ -61,11 +63,11 @@ pub(super) fn parse(text: &str) -> Result<KeyFile, Flaw> {
                 return Err(at(key.secret.span(), reason));
             }
         }
-        keys.push((id, bytes));
+        keys.push(new_key(id, &bytes, key.encrypt));
     }
     let send = *raw.send.get_ref();
-    if keys.iter().all(|(id, _)| *id != send) {
-        let ids = keys.iter().map(|(id, _)| id.to_string()).collect::<Vec<_>>().join(" and ");
+    if keys.iter().all(|key| key.id() != send) {
+        let ids = keys.iter().map(|key| key.id().to_string()).collect::<Vec<_>>().join(" and ");
         return Err(at(raw.send.span(), format!("send = {send}: the file has key {ids}")));
     }
     Ok(KeyFile { send, keys })
@@ -89,7 +91,7 @@ fn secret(text: &str) -> Result<Secret, &'static str> {
 
 /// What the parser says, without values out of the file: a secret may stand where something else should.
 fn without_values(message: &str) -> String {
-    let known = ["send", "keys", "id", "secret"];
+    let known = ["send", "keys", "id", "secret", "encrypt"];
     let words = message.replace('\n', "; ");
     let mut quoted = false;
     let cut = words.split(['`', '"']).map(|part| {
@@ -110,12 +112,16 @@ pub(super) fn write(file: &KeyFile) -> Zeroizing<String> {
     );
     // Writing to a String does not fail.
     let _ = writeln!(text, "send = {}", file.send);
-    for (id, secret) in &file.keys {
+    for key in &file.keys {
+        let id = key.id();
         let _ = write!(text, "\n[[keys]]\nid = {id}\nsecret = \"");
-        for byte in secret.iter() {
+        for byte in key.secret().iter() {
             let _ = write!(text, "{byte:02x}");
         }
         text.push_str("\"\n");
+        if key.encrypts() {
+            text.push_str("encrypt = true\n");
+        }
     }
     text
 }

@@ -146,8 +146,8 @@ fn a_change_of_keys_in_three_steps() {
     assert_eq!(take(&path, Step::Drop(1)).unwrap(), ids(2, &[2]));
     assert_eq!(take(&path, Step::Add).unwrap(), ids(2, &[2, 3]));
     let last = KeyFile::load(&path).unwrap();
-    assert_ne!(first.keys[0].1, last.keys[0].1, "another secret");
-    assert_ne!(last.keys[0].1, last.keys[1].1);
+    assert_ne!(first.keys[0].secret(), last.keys[0].secret(), "another secret");
+    assert_ne!(last.keys[0].secret(), last.keys[1].secret());
     let mode = std::fs::metadata(&path).unwrap().permissions().mode();
     assert_eq!(mode & 0o7777, 0o600);
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1, "no other file of any name is left");

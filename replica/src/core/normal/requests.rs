@@ -328,6 +328,12 @@ impl<M: StateMachine> Replica<M> {
         self.reads.cache.take_redirect(&self.ctx, &self.state)
     }
 
+    /// Sets whether the kernel read cache is available, which depends on the keys.
+    pub(crate) fn set_kernel_reads(&mut self, on: bool) {
+        self.ctx.config.kernel_answers = on;
+        self.take_questions();
+    }
+
     /// Starts or stops collecting invalidations.
     pub fn watch_changes(&mut self, on: bool) {
         self.executor.service_mut().into_iter().for_each(|service| service.watch_changes(on));

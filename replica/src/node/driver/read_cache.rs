@@ -33,8 +33,11 @@ impl ReadCache {
             answers.keep(&message, &answer, Rests { on: 0, until: None });
             answers.allow_until(now + REFERS_NS, self.slept.ns);
         }
+        if !replica.config().kernel_answers {
+            return replica.watch_changes(false);
+        }
         let times = (replica.lease_until(), replica.applied_time_ms());
-        if !replica.config().kernel_answers || times == self.times && !replica.has_news_for_kernel() {
+        if times == self.times && !replica.has_news_for_kernel() {
             return;
         }
         self.times = times;

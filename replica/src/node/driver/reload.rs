@@ -102,6 +102,7 @@ impl<M: StateMachine> Driver<M> {
         if let Some((result, report)) =
             self.reloader.keys.as_mut().filter(|_| is_free).and_then(|keys| keys.poll(&mut self.endpoint))
         {
+            self.replica.set_kernel_reads(self.endpoint.answers().is_some());
             self.report_reload(result.is_ok(), &report);
             self.reloader.keys_result = Some((result, report));
         }

@@ -1,0 +1,36 @@
+//! Planted bugs for the encryption rules. They exist only in unit tests.
+
+use std::cell::Cell;
+
+thread_local! {
+    static ACTIVE: Cell<Option<Plant>> = const { Cell::new(None) };
+}
+
+#[derive(Copy, Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Plant {
+    /// E1: every process uses the same salt.
+    FixedSalt,
+    /// E2: a key is forgotten while the kernel log still needs it.
+    ForgetKey,
+    /// E3: replies use the member's sending key.
+    ReplyWithOwnKey,
+}
+
+impl Plant {
+    pub fn is_active(self) -> bool {
+        ACTIVE.get() == Some(self)
+    }
+
+    pub fn during<T>(self, run: impl FnOnce() -> T) -> T {
+        ACTIVE.set(Some(self));
+        let result = run();
+        ACTIVE.set(None);
+        result
+    }
+
+    /// Asserts that `holds` is true without this bug, and false with it.
+    pub fn breaks(self, holds: impl Fn() -> bool) {
+        assert!(holds(), "the rule is violated");
+        assert!(!self.during(holds), "{self:?} was not detected");
+    }
+}

@@ -1,0 +1,227 @@
+//! Chooses the cipher for each datagram of an endpoint, also while its keys change (E2, E3).
+
+use std::collections::HashMap;
+use std::net::SocketAddr;
+
+use zerocopy::FromBytes;
+
+use super::fragments::is_fragment;
+use crate::abi::{Header, Kind, Verdict};
+use crate::auth::cipher::Position;
+#[cfg(test)]
+use crate::auth::plant::Plant;
+use crate::auth::{Cipher, Keys};
+use crate::config::EndpointConfig;
+
+/// A full table is cleared, which can cost each client a retry.
+const CLIENTS_MAX: usize = 1 << 16;
+
+/// The ciphers of the keys that encrypt, by key slot.
+#[derive(Default)]
+struct Ciphers {
+    by_slot: [Option<Box<Cipher>>; 2],
+    sending: usize,
+}
+
+impl Ciphers {
+    fn new(keys: Option<&Keys>) -> Self {
+        let cipher = |slot| keys?.in_slot(slot).filter(|key| key.encrypts()).map(Cipher::new).map(Box::new);
+        Self { by_slot: [0, 1].map(cipher), sending: keys.map_or(0, |keys| keys.sends_with().slot()) }
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Encryption {
+    members: Ciphers,
+    clients: Ciphers,
+    /// E2: replaced ciphers, until the kernel log has been drained.
+    retired: Vec<Cipher>,
+    /// E3: the key slot of each client's latest request. It exists while clients have two keys, of which at least one encrypts.
+    client_slots: Option<HashMap<SocketAddr, usize>>,
+    is_on: bool,
+    /// Scratch space for one payload.
+    pub buffer: Vec<u8>,
+}
+
+impl Encryption {
+    pub fn new(config: &EndpointConfig) -> Self {
+        let mut encryption = Self::default();
+        encryption.set_keys(config);
+        encryption
+    }
+
+    pub fn set_keys(&mut self, config: &EndpointConfig) {
+        let (keys, client_keys) = (config.keys.as_ref(), config.client_keys.as_ref());
+        let replaced = std::mem::replace(&mut self.members, Ciphers::new(keys));
+        self.retired.extend(replaced.by_slot.into_iter().flatten().map(|cipher| *cipher));
+        #[cfg(test)]
+        self.retired.retain(|_| !Plant::ForgetKey.is_active());
+        self.clients = Ciphers::new(client_keys);
+        let is_rotating =
+            |keys: &&Keys| keys.any_encrypts() && (0..2).all(|slot| keys.in_slot(slot).is_some());
+        self.client_slots = client_keys.filter(is_rotating).map(|_| HashMap::new());
+        self.is_on = keys.into_iter().chain(client_keys).any(Keys::any_encrypts);
+    }
+
+    /// Whether any accepted key encrypts.
+    pub fn is_on(&self) -> bool {
+        self.is_on
+    }
+
+    /// The cipher for datagrams to members, if they are encrypted.
+    pub fn for_members(&mut self) -> Option<&mut Cipher> {
+        self.members.by_slot[self.members.sending].as_deref_mut()
+    }
+
+    /// The cipher for datagrams to a client, if they are encrypted. An unknown client gets ciphertext if either key encrypts.
+    pub fn for_client(&mut self, client: SocketAddr) -> Option<&mut Cipher> {
+        let Ciphers { by_slot, sending } = &mut self.clients;
+        let default = if by_slot[*sending].is_some() { *sending } else { 1 - *sending };
+        let slot = self.client_slots.as_ref().and_then(|slots| slots.get(&client).copied());
+        #[cfg(test)]
+        let slot = if Plant::ReplyWithOwnKey.is_active() { Some(*sending) } else { slot };
+        by_slot[slot.unwrap_or(default)].as_deref_mut()
+    }
+
+    /// Encrypts an outgoing datagram if it is a message to members. Fragments carry a datagram that is already encrypted.
+    pub fn encrypt_staged(&mut self, datagram: &mut [u8]) {
+        if let Some(cipher) = self.for_members()
+            && let Ok((header, payload)) = Header::mut_from_prefix(datagram)
+            && header.kind() == Some(Kind::Message)
+            && header.targets.get() != 0
+            && !header.leader_epoch().marks_encrypted()
+            && !is_fragment(header)
+        {
+            cipher.encrypt_message(header, payload);
+        }
+    }
+
+    /// Whether clients must encrypt with the key that this header names. The cipher then authenticates them.
+    pub fn is_required_of_client(&self, header: &Header) -> bool {
+        self.clients.by_slot[header.key_slot()].is_some()
+    }
+
+    /// Returns the plaintext of an incoming datagram, and updates its header. Every tag that it needs has been verified.
+    pub fn decrypt<'a>(
+        &mut self,
+        header: &mut Header,
+        payload: &'a [u8],
+        client: Option<SocketAddr>,
+        out: &'a mut Vec<u8>,
+    ) -> Result<&'a [u8], Verdict> {
+        let ciphers = if client.is_some() { &mut self.clients } else { &mut self.members };
+        let plaintext = match (&mut ciphers.by_slot[header.key_slot()], header.kind()) {
+            (None, _) => Some(payload),
+            (Some(cipher), Some(Kind::Message)) if client.is_some() || !is_fragment(header) => {
+                payload.clone_into(out);
+                cipher.decrypt_message(header, out).then_some(&out[..])
+            }
+            (Some(_), _) if client.is_some() => None,
+            (Some(cipher), Some(Kind::Prepare)) => {
+                cipher.decrypt_prepare(Position::of(header), payload, out).then_some(&out[..])
+            }
+            (Some(_), _) => Some(payload),
+        };
+        let plaintext = plaintext.ok_or(Verdict::DropTag)?;
+        if let Some((slots, client)) = self.client_slots.as_mut().zip(client) {
+            if slots.len() == CLIENTS_MAX {
+                slots.clear();
+            }
+            slots.insert(client, header.key_slot());
+        }
+        Ok(plaintext)
+    }
+
+    /// Decrypts a batch of the kernel log, which does not record the key slot.
+    pub fn decrypt_logged(&mut self, position: Position, payload: &[u8]) -> Option<&[u8]> {
+        let mut ciphers = self.members.by_slot.iter_mut().flatten().map(Box::as_mut).chain(&mut self.retired);
+        ciphers
+            .any(|cipher| cipher.decrypt_prepare(position, payload, &mut self.buffer))
+            .then_some(&self.buffer)
+    }
+
+    pub fn on_drained(&mut self) {
+        self.retired.clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::auth::Key;
+    use crate::types::{ReplicaId, ReplicaSet, View};
+    use crate::wire::Origin;
+
+    /// Key 1 only authenticates.
+    fn key(id: u32) -> Key {
+        let key = Key::new(id, [id as u8; 16]).unwrap();
+        if id == 1 { key } else { key.with_encryption() }
+    }
+
+    fn address(port: u16) -> SocketAddr {
+        ([127, 0, 0, 1], port).into()
+    }
+
+    fn config(keys: Keys) -> EndpointConfig {
+        let base = EndpointConfig::new(vec![address(1)], ReplicaId(0));
+        EndpointConfig { client_keys: Some(keys.for_clients()), keys: Some(keys), ..base }
+    }
+
+    fn message() -> Header {
+        Origin { group: 7, config_hash: 9, sender: None, incarnation: 0 }.message(
+            View(0),
+            ReplicaSet::EMPTY,
+            0,
+        )
+    }
+
+    #[test]
+    fn e2_a_logged_batch_outlasts_its_key_until_it_is_drained() {
+        Plant::ForgetKey.breaks(|| {
+            let (mut header, mut logged) = (message(), Vec::new());
+            Cipher::new(&key(2)).encrypt_prepare(&mut header, b"acknowledged", &mut logged);
+            let mut follower = Encryption::new(&config(Keys::new(key(2))));
+            [3, 4, 1].into_iter().for_each(|id| follower.set_keys(&config(Keys::new(key(id)))));
+            let is_readable =
+                follower.decrypt_logged(Position::of(&header), &logged) == Some(b"acknowledged");
+            follower.on_drained();
+            assert_eq!(follower.decrypt_logged(Position::of(&header), &logged), None);
+            is_readable
+        });
+    }
+
+    #[test]
+    fn e3_a_reply_uses_the_key_of_the_request() {
+        for [sends, accepts] in [[1, 2], [2, 1], [2, 3], [3, 2]] {
+            Plant::ReplyWithOwnKey.breaks(|| {
+                let mut member = Encryption::new(&config(Keys::new(key(sends)).with(key(accepts)).unwrap()));
+                member.for_client(address(9)).is_some()
+                    && [sends, accepts].into_iter().all(|id| {
+                        let (key, from) = (key(id).for_clients(), address(id as u16));
+                        let (mut client, mut request, mut reply) = (Cipher::new(&key), message(), message());
+                        match key.encrypts() {
+                            true => client.encrypt_message(&mut request, &mut []),
+                            false => key.seal(&mut request, &[]),
+                        }
+                        member.decrypt(&mut request, &[], Some(from), &mut Vec::new()).unwrap();
+                        member.for_client(from).map_or(!key.encrypts(), |cipher| {
+                            cipher.encrypt_message(&mut reply, &mut []);
+                            client.decrypt_message(&mut reply, &mut [])
+                        })
+                    })
+            });
+        }
+    }
+
+    #[test]
+    fn a_client_cannot_send_plaintext_under_a_key_that_encrypts() {
+        let mut member = Encryption::new(&config(Keys::new(key(2))));
+        for (kind, last) in (1..=6).flat_map(|kind| [(kind, 0), (kind, 5)]) {
+            let mut header = Header { kind, last: last.into(), ..message() };
+            key(2).for_clients().seal(&mut header, b"plain");
+            assert!(member.is_required_of_client(&header));
+            let verdict = member.decrypt(&mut header, b"plain", Some(address(9)), &mut Vec::new()).err();
+            assert_eq!(verdict, Some(Verdict::DropTag), "kind {kind}");
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! Encrypted Prepares stay on the fast path, and stay readable once the kernel has acknowledged them (E2).
+
+use electrode::abi::{PAYLOAD_BYTES_MAX, Verdict};
+use electrode::auth::{Key, Keys, PREPARE_OVERHEAD_BYTES};
+use electrode::config::{Backend, EndpointConfig, UdpSend};
+use electrode::fabric::{BpfFs, Fabric, Family};
+use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
+use electrode::{Endpoint, Error, kept};
+
+use crate::common::actor::{Actor, Prepare};
+use crate::common::capture::{Capture, Tap};
+use crate::common::group::{Seen, commit_together, group, open, round};
+use crate::common::hosts::fabric;
+use crate::common::privileged;
+
+/// Key 1 only authenticates.
+fn key(id: u32) -> Key {
+    let key = Key::new(id, [id as u8; 16]).unwrap();
+    if id == 1 { key } else { key.with_encryption() }
+}
+
+fn with(backend: Backend, id: u32) -> impl Fn(&mut EndpointConfig) {
+    move |config| (config.backend, config.keys) = (backend, Some(Keys::new(key(id))))
+}
+
+#[test]
+fn batches_fragments_and_messages_arrive_without_plaintext_on_the_wire() {
+    if !privileged("batches_fragments_and_messages_arrive_without_plaintext_on_the_wire") {
+        return;
+    }
+    for (backend, id) in
+        [(Backend::Ebpf, 2), (Backend::Udp(UdpSend::Mmsg), 2), (Backend::Udp(UdpSend::Mmsg), 1)]
+    {
+        let fabric = fabric(3, Family::V4);
+        let capture = Capture::new(fabric.host(1).netns(), "eth0", Tap::Wire);
+        let mut endpoints = group(&fabric, 3, with(backend, id));
+        endpoints[0].send_trains(true);
+        let full = PAYLOAD_BYTES_MAX - PREPARE_OVERHEAD_BYTES;
+        commit_together(&mut endpoints, &[full, full - 100, full, 0]);
+        if backend == Backend::Ebpf {
+            assert_eq!(endpoints[1].stats().unwrap().logged_by_kernel, 4);
+            let leader = endpoints[0].stats().unwrap();
+            assert!(leader.kernel(Verdict::PassQuorum) + leader.kernel(Verdict::DropQuorumQuiet) > 0);
+        }
+        // This one exceeds the MTU.
+        commit_together(&mut endpoints, &[PAYLOAD_BYTES_MAX]);
+        let message = [9; PAYLOAD_BYTES_MAX];
+        for behind_black_hole in [ReplicaSet::EMPTY, ReplicaSet::EMPTY.with(ReplicaId(1))] {
+            endpoints[0].set_narrow(behind_black_hole, 600);
+            commit_together(&mut endpoints, &[full]);
+            endpoints[0].send_to_member(ReplicaId(1), &message).unwrap();
+            endpoints[0].broadcast_message(ReplicaSet::all(3), &message).unwrap();
+            endpoints[0].flush().unwrap();
+            Seen::default().until(&mut endpoints[1], "both messages", |seen| seen.messages == [message; 2]);
+        }
+        // Every payload repeats one byte.
+        let is_plaintext = |bytes: &[u8]| bytes[0] != 0 && bytes.iter().all(|byte| *byte == bytes[0]);
+        assert_eq!(capture.frames().iter().any(|frame| frame.bytes.windows(16).any(is_plaintext)), id == 1);
+    }
+}
+
+/// A follower whose kernel has acknowledged one op under each of the keys 1 and 2.
+fn follower_with_undrained_ops(fabric: &Fabric, logs: Option<&BpfFs>) -> Endpoint {
+    let mut leader = open(fabric, 2, 0, &with(Backend::Udp(UdpSend::Mmsg), 1));
+    let mut follower = open(fabric, 2, 1, &with(Backend::Ebpf, 1));
+    logs.inspect(|logs| follower.keep_log(&logs.path().join("log")).unwrap());
+    follower.set_keys(&Keys::new(key(1)).with(key(2)).unwrap()).unwrap();
+    leader.gate().lead(View(0), OpNumber(0)).unwrap();
+    follower.gate().follow(View(0), ReplicaId(0), OpNumber(0)).unwrap();
+    for id in [1, 2] {
+        leader.set_keys(&Keys::new(key(id))).unwrap();
+        leader.elec_broadcast(&round(2, id.into(), 0, 1), b"acknowledged").unwrap();
+        Seen::default().until(&mut leader, "a quorum", |seen| !seen.quorums.is_empty());
+    }
+    follower
+}
+
+fn payloads(seen: &Seen) -> Vec<&[u8]> {
+    seen.log.iter().map(|entry| &entry.payload[..]).collect()
+}
+
+#[test]
+fn acknowledged_ops_are_delivered_after_their_key_is_dropped() {
+    if !privileged("acknowledged_ops_are_delivered_after_their_key_is_dropped") {
+        return;
+    }
+    let (fabric, mut seen) = (fabric(2, Family::V4), Seen::default());
+    let mut follower = follower_with_undrained_ops(&fabric, None);
+    follower.set_keys(&Keys::new(key(1))).unwrap();
+    follower.gate().freeze(&mut |event| seen.take(&event)).unwrap();
+    assert_eq!(payloads(&seen), [b"acknowledged"; 2]);
+}
+
+#[test]
+fn a_pinned_log_is_decrypted_or_reported_as_incomplete() {
+    if !privileged("a_pinned_log_is_decrypted_or_reported_as_incomplete") {
+        return;
+    }
+    for (last_key, readable) in [(2, 2), (4, 1)] {
+        let (fabric, logs, mut seen) = (fabric(2, Family::V4), BpfFs::new().unwrap(), Seen::default());
+        follower_with_undrained_ops(&fabric, Some(&logs)).set_keys(&Keys::new(key(last_key))).unwrap();
+        let is_complete =
+            kept::take(&logs.path().join("log"), OpNumber(0), View(0), &mut |event| seen.take(&event));
+        assert_eq!(is_complete.unwrap(), readable == 2);
+        assert_eq!(payloads(&seen), vec![b"acknowledged"; readable]);
+    }
+}
+
+#[test]
+fn a_follower_that_cannot_decrypt_an_acknowledged_op_cannot_vote() {
+    if !privileged("a_follower_that_cannot_decrypt_an_acknowledged_op_cannot_vote") {
+        return;
+    }
+    let fabric = fabric(2, Family::V4);
+    let leader = Actor::new(&fabric, 0).with_keys(&Keys::new(key(2)));
+    let mut follower = open(&fabric, 2, 1, &with(Backend::Ebpf, 2));
+    follower.gate().follow(View(0), ReplicaId(0), OpNumber(0)).unwrap();
+    leader.prepare(follower.local_addr(), &Prepare { leader_epoch: 0x8001, ..Prepare::op(1) });
+    assert_eq!(leader.acks_up_to(1), [1]);
+    for _ in 0..2 {
+        let frozen = follower.gate().freeze(&mut |event| panic!("{event:?}"));
+        assert!(matches!(frozen, Err(Error::Undecryptable { op: 1 })), "{frozen:?}");
+    }
+}

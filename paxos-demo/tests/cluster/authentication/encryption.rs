@@ -1,0 +1,202 @@
+//! Encrypted groups, observed by a packet capture on the switch.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use paxos_demo::cli::BackendChoice;
+use paxos_demo::config::Durability;
+use paxos_demo::key_file::KeyFile;
+use paxos_demo::key_file::edit::{self, Step};
+use tempfile::TempDir;
+
+use super::site::{REPLICAS, Site, on_both_backends, spec};
+use super::spoofer::Ear;
+use crate::common::{Redis, free_ports, patient, pause, run, stderr, wait_for};
+
+/// Part of every key and value.
+const SECRET: &str = "confidential";
+
+/// A group with a client key and Redis listeners.
+struct Observed {
+    site: Site,
+    capture: Ear,
+    dir: TempDir,
+}
+
+/// Runs `paxos-demo key` with file names relative to `dir`.
+fn key(dir: &TempDir, arguments: &str) {
+    let mut command = std::process::Command::new(crate::common::program());
+    let output = command.current_dir(dir).arg("key").args(arguments.split(' ')).output().unwrap();
+    assert!(output.status.success(), "{}", stderr(&output));
+}
+
+impl Observed {
+    fn start(mut spec: paxos_demo::cluster::Spec, encrypts: bool) -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        key(&dir, if encrypts { "new --encrypt keys.toml" } else { "new keys.toml" });
+        key(&dir, "client keys.toml clients.toml");
+        (spec.data_dir, spec.resp_port) = (Some(dir.path().into()), Some(free_ports(REPLICAS as u16)));
+        spec.timeouts.request_timeout_ms = 30_000;
+        let site = Site::start(spec);
+        let capture = Ear::lossless(site.cluster.fabric().unwrap().switch());
+        Self { site, capture, dir }
+    }
+
+    fn redis(&self, id: usize) -> Redis {
+        Redis::connect(self.site.cluster.resp_address(id).unwrap())
+    }
+
+    /// Writes and reads values of one and of many datagrams, natively and through every running replica's Redis listener.
+    fn write_and_read(&self) {
+        let mut client = self.site.cluster.client().unwrap();
+        for count in [1, 107, 3000] {
+            let (key, value) = (format!("{SECRET}-{count}"), SECRET.repeat(count));
+            client.put(key.as_bytes(), value.as_bytes()).unwrap();
+            for id in (0..REPLICAS).filter(|id| self.site.cluster.pid(*id).is_some()) {
+                let mut redis = self.redis(id);
+                assert_eq!(redis.call(&["SET", &key, &value]), "+OK");
+                assert_eq!(redis.call(&["GET", &key]), value);
+                assert_eq!(client.get(key.as_bytes()).unwrap().unwrap(), value.as_bytes());
+            }
+        }
+    }
+
+    fn command(&self, name: &str, arguments: &[&str]) {
+        let config = self.site.cluster.config_path();
+        let output = run(&[&[name, "--config", config.to_str().unwrap()], arguments].concat());
+        assert!(output.status.success(), "{name}: {}", stderr(&output));
+    }
+
+    fn has_leaked(&mut self) -> bool {
+        self.capture.has_seen(SECRET.as_bytes())
+    }
+
+    /// Replaces key `old` by the documented steps.
+    fn rotate(&mut self, old: u32, flag: &str) {
+        for step in [
+            format!("add keys.toml{flag}"),
+            format!("send keys.toml {}", old + 1),
+            format!("drop keys.toml {old}"),
+        ] {
+            if step.starts_with("drop") {
+                key(&self.dir, "client keys.toml clients.toml");
+                self.site.reconnect();
+            }
+            key(&self.dir, &step);
+            let ids = KeyFile::load(&self.site.cluster.key_file().unwrap()).unwrap().ids();
+            for id in 0..REPLICAS {
+                self.site.renew(id, &ids);
+                self.write_and_read();
+            }
+        }
+    }
+}
+
+/// The run without encryption proves that the capture would see a leak in each phase.
+fn capture(backend: BackendChoice) {
+    for encrypts in [true, false] {
+        let mut group = Observed::start(spec(backend), encrypts);
+        group.write_and_read();
+        assert_eq!(group.has_leaked(), !encrypts, "writes and reads");
+
+        let leader = group.site.statuses()[0].replica.view.0 as usize % REPLICAS;
+        group.site.cluster.kill(leader).unwrap();
+        group.write_and_read();
+        assert_eq!(group.has_leaked(), !encrypts, "failover");
+
+        group.site.cluster.restart(leader).unwrap();
+        group.site.await_agreement();
+        assert_eq!(group.has_leaked(), !encrypts, "catch-up");
+
+        let backup = group.dir.path().join("backup");
+        group.command("backup", &[backup.to_str().unwrap()]);
+        assert!(String::from_utf8_lossy(&std::fs::read(backup).unwrap()).contains(SECRET));
+        assert_eq!(group.has_leaked(), !encrypts, "backup");
+
+        group.command("member", &["list"]);
+        assert_eq!(group.site.count("tx_ack") > 0, backend == BackendChoice::Ebpf);
+        assert_eq!(group.site.count("drop_tag") + group.site.count("pass_too_large"), 0);
+    }
+}
+
+fn rotation(backend: BackendChoice) {
+    let (mut group, done) =
+        (Observed::start(patient(spec(backend)), false), std::sync::Arc::new(AtomicBool::new(false)));
+    let (mut redis, is_done) = (group.redis(1), done.clone());
+    let counter = std::thread::spawn(move || {
+        for count in (1..).take_while(|_| !is_done.load(Ordering::Relaxed)) {
+            assert_eq!(redis.call(&["INCR", SECRET]), format!(":{count}"));
+            std::thread::sleep(std::time::Duration::from_millis(1));
+        }
+    });
+    for (old, flag, encrypts) in [(1, " --encrypt", true), (2, "", true), (3, " --no-encrypt", false)] {
+        group.rotate(old, flag);
+        assert_eq!(group.has_leaked(), old != 2, "while key {old} was replaced");
+        let hits = group.site.count("tx_answer");
+        group.write_and_read();
+        assert_eq!(group.has_leaked(), !encrypts, "after key {old} was replaced");
+        if encrypts {
+            assert_eq!(group.site.count("tx_answer"), hits);
+            assert!(
+                group.site.cluster.log_tail(0).unwrap().contains("encrypted; the kernel read cache is off")
+            );
+        } else if backend == BackendChoice::Ebpf {
+            let mut client = group.site.cluster.client().unwrap();
+            wait_for("the kernel read cache", || {
+                assert_eq!(client.get(b"absent").unwrap(), None);
+                (group.site.count("tx_answer") > hits).then_some(())
+            });
+        }
+    }
+    done.store(true, Ordering::Relaxed);
+    counter.join().unwrap();
+    group.site.await_agreement();
+    assert!(group.site.statuses().iter().all(|status| status.replica.counters.view_changes == 0));
+}
+
+/// Only the followers' pinned logs hold the write, and the key file no longer has its key.
+#[test]
+fn a_write_in_the_pinned_logs_survives_a_crash_and_a_new_key() {
+    if !cfg!(feature = "ebpf")
+        || !crate::common::privileged("a_write_in_the_pinned_logs_survives_a_crash_and_a_new_key")
+    {
+        return;
+    }
+    let mut spec = spec(BackendChoice::Ebpf);
+    (spec.durability, spec.timeouts.leader_timeout_ms) = (Durability::Process, 2000);
+    let mut group = Observed::start(spec, true);
+    group.write_and_read();
+    group.site.await_agreement();
+    (1..REPLICAS).for_each(|id| pause(group.site.cluster.pid(id).unwrap()));
+    group.site.cluster.client().unwrap().put(b"last", SECRET.as_bytes()).unwrap();
+    (0..REPLICAS).for_each(|id| group.site.cluster.kill(id).unwrap());
+    for step in ["add keys.toml", "send keys.toml 2", "drop keys.toml 1", "client keys.toml clients.toml"] {
+        key(&group.dir, step);
+    }
+    (1..REPLICAS).for_each(|id| group.site.cluster.restart(id).unwrap());
+    assert_eq!(group.site.cluster.client().unwrap().get(b"last").unwrap().unwrap(), SECRET.as_bytes());
+    assert!(!group.has_leaked());
+}
+
+#[test]
+fn encryption_without_a_client_key_is_refused() {
+    let mut spec = patient(spec(BackendChoice::Udp));
+    spec.loopback = true;
+    let mut site = Site::start(spec);
+    edit::apply(&site.cluster.key_file().unwrap(), Step::Add, Some(true)).unwrap();
+    let refusal = |site: &Site, id| {
+        wait_for("the refusal", || {
+            site.cluster.log_tail(id).filter(|log| log.contains("set client_key_file"))
+        })
+    };
+    site.hang_up(1);
+    refusal(&site, 1);
+    assert_eq!(site.statuses()[1].node.keys.as_ref().unwrap().accepts, [1]);
+    site.cluster.kill(2).unwrap();
+    site.cluster.restart(2).unwrap();
+    refusal(&site, 2);
+}
+
+on_both_backends! {
+    capture: a_capture_contains_no_key_or_value_over_udp, a_capture_contains_no_key_or_value_over_ebpf;
+    rotation: encryption_is_enabled_rotated_and_disabled_over_udp, encryption_is_enabled_rotated_and_disabled_over_ebpf;
+}

@@ -1,0 +1,54 @@
+//! The client key, which authenticates or encrypts a client's datagrams.
+
+use std::sync::{Arc, Mutex, OnceLock};
+
+use electrode::abi::Header;
+use electrode::auth::{Cipher, Key};
+use zerocopy::FromBytes;
+
+use crate::client::queue::lock;
+
+#[derive(Debug)]
+enum Protection {
+    Tag(Key),
+    Encryption(Box<Cipher>),
+}
+
+/// Clones share the key. Without a key, they take no lock.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Credential(Arc<OnceLock<Mutex<Protection>>>);
+
+impl Credential {
+    pub fn set(&self, key: &Key) {
+        let protection = || match key.encrypts() {
+            true => Protection::Encryption(Box::new(Cipher::new(key))),
+            false => Protection::Tag(key.clone()),
+        };
+        *lock(self.0.get_or_init(|| Mutex::new(protection()))) = protection();
+    }
+
+    pub fn exists(&self) -> bool {
+        self.0.get().is_some()
+    }
+
+    /// Authenticates or encrypts a plaintext datagram in place.
+    pub fn seal(&self, datagram: &mut [u8]) {
+        let Some((protection, (header, payload))) = self.0.get().zip(Header::mut_from_prefix(datagram).ok())
+        else {
+            return;
+        };
+        match &mut *lock(protection) {
+            Protection::Tag(key) => key.seal(header, payload),
+            Protection::Encryption(cipher) => cipher.encrypt_message(header, payload),
+        }
+    }
+
+    /// Decrypts a reply in place if the key encrypts. Returns whether the reply is usable.
+    pub fn open(&self, datagram: &mut [u8]) -> bool {
+        match self.0.get().map(lock).as_deref_mut() {
+            Some(Protection::Encryption(cipher)) => Header::mut_from_prefix(datagram)
+                .is_ok_and(|(header, payload)| cipher.decrypt_message(header, payload)),
+            _ => true,
+        }
+    }
+}
