@@ -110,8 +110,10 @@ impl Remote {
     /// Whether reads are answered by a member from what it has, however old.
     pub fn read_from(&mut self, member: Option<usize>) {
         if member != self.local.as_ref().map(|(member, _)| *member) {
-            self.local =
-                member.map(|member| (member, Session::new(member).with_local_reads().with_discovery()));
+            self.local = member.map(|member| {
+                let session = Session::new(member).with_local_reads().with_discovery();
+                (member, self.near.iter().fold(session, |session, (near, _)| session.beside(*near)))
+            });
         }
     }
 

@@ -104,6 +104,8 @@ pub struct Session<C = ()> {
     packet: Vec<u8>,
     /// Its authenticated or encrypted copy. Empty if it is sent as it is.
     sealed: Vec<u8>,
+    /// The request was left unencrypted for the member in this process, so it must not go to another.
+    must_stay_local: bool,
     /// What the upload or download sends next.
     burst: Packets,
     upload: Option<Box<Upload>>,
@@ -180,6 +182,7 @@ impl<C> Session<C> {
             near: None,
             packet: Vec::new(),
             sealed: Vec::new(),
+            must_stay_local: false,
             burst: Packets::default(),
             upload: None,
             download: None,
@@ -251,6 +254,7 @@ impl<C> Session<C> {
     pub fn packets(&self) -> impl Iterator<Item = &[u8]> {
         let single = match self.query() {
             Some((_, query)) => Some(&query[..]),
+            None if self.must_stay_local && !self.is_near() && self.download.is_none() => Some(&[][..]),
             None if self.upload.is_some() || self.download.is_some() => None,
             None => Some(if self.sealed.is_empty() { &self.packet[..] } else { &self.sealed[..] }),
         };
@@ -404,13 +408,11 @@ impl<C> Session<C> {
             discovery.on_request_sent(now);
         }
         let (attempt, is_local) = (self.copies.next_attempt(), self.is_near());
+        self.must_stay_local = is_local && group.encrypts();
         let whole = match &mut self.upload {
             None => {
                 ClientRequest::set_attempt(&mut self.packet[HEADER_BYTES..], attempt);
-                self.sealed.clear();
-                if !is_local {
-                    group.seal_copy(&self.packet, &mut self.sealed);
-                }
+                group.seal_copy(&self.packet, is_local, &mut self.sealed);
                 true
             }
             Some(upload) => upload.write(group, (self.id, self.request), attempt, is_local, &mut self.burst),

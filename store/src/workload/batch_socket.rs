@@ -137,7 +137,11 @@ impl BatchSocket {
     }
 
     /// Datagram `i` of those last received.
-    pub fn datagram(&mut self, i: usize) -> &mut [u8] {
+    pub fn datagram(&self, i: usize) -> &[u8] {
+        &self.buffer[self.datagrams[i].clone()]
+    }
+
+    pub(super) fn datagram_mut(&mut self, i: usize) -> &mut [u8] {
         &mut self.buffer[self.datagrams[i].clone()]
     }
 

@@ -87,7 +87,7 @@ impl Link {
 
     /// Hands on the replies in datagram `i` of those last received.
     pub fn replies(&mut self, group: &Group, i: usize, now: Instant, take: impl FnMut(&Packet<'_>)) {
-        let datagram = group.decrypt(self.socket.datagram(i));
+        let datagram = group.decrypt(self.socket.datagram_mut(i));
         let Some(rows) = &mut self.rows else { return group.parse(datagram).iter().for_each(take) };
         if datagram.get(HEADER_BYTES) == Some(&TAG_ROW_REPLY) {
             self.credit = VAIN_MAX;

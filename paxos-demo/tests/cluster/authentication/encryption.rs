@@ -62,7 +62,9 @@ impl Observed {
 
     fn command(&self, name: &str, arguments: &[&str]) {
         let config = self.site.cluster.config_path();
-        let output = run(&[&[name, "--config", config.to_str().unwrap()], arguments].concat());
+        let host = self.site.cluster.fabric().unwrap().host(REPLICAS).netns();
+        let output =
+            host.run(|| run(&[&[name, "--config", config.to_str().unwrap()], arguments].concat())).unwrap();
         assert!(output.status.success(), "{name}: {}", stderr(&output));
     }
 
@@ -115,6 +117,12 @@ fn capture(backend: BackendChoice) {
         group.command("member", &["list"]);
         assert_eq!(group.site.count("tx_ack") > 0, backend == BackendChoice::Ebpf);
         assert_eq!(group.site.count("drop_tag") + group.site.count("pass_too_large"), 0);
+
+        // No other replica can answer in place of the local one.
+        (1..REPLICAS).for_each(|id| group.site.cluster.kill(id).unwrap());
+        let mut redis = group.redis(0);
+        assert_eq!(redis.call(&["READONLY"]), "+OK");
+        assert_eq!(redis.call(&["GET", &format!("{SECRET}-1")]), SECRET);
     }
 }
 

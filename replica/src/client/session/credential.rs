@@ -31,23 +31,31 @@ impl Credential {
         self.0.get().is_some()
     }
 
-    /// Authenticates or encrypts a plaintext datagram in place.
-    pub fn seal(&self, datagram: &mut [u8]) {
+    pub fn encrypts(&self) -> bool {
+        matches!(self.0.get().map(lock).as_deref(), Some(Protection::Encryption(_)))
+    }
+
+    /// Authenticates or encrypts a plaintext datagram in place. One that stays in this process is not encrypted.
+    pub fn seal(&self, datagram: &mut [u8], is_local: bool) {
         let Some((protection, (header, payload))) = self.0.get().zip(Header::mut_from_prefix(datagram).ok())
         else {
             return;
         };
         match &mut *lock(protection) {
             Protection::Tag(key) => key.seal(header, payload),
+            Protection::Encryption(_) if is_local => {}
             Protection::Encryption(cipher) => cipher.encrypt_message(header, payload),
         }
     }
 
-    /// Decrypts a reply in place if the key encrypts. Returns whether the reply is usable.
+    /// Decrypts a reply in place if the key encrypts. Returns whether the reply is usable, which a reflected request is not.
     pub fn open(&self, datagram: &mut [u8]) -> bool {
         match self.0.get().map(lock).as_deref_mut() {
-            Some(Protection::Encryption(cipher)) => Header::mut_from_prefix(datagram)
-                .is_ok_and(|(header, payload)| cipher.decrypt_message(header, payload)),
+            Some(Protection::Encryption(cipher)) => {
+                Header::mut_from_prefix(datagram).is_ok_and(|(header, payload)| {
+                    header.sender().is_some() && cipher.decrypt_message(header, payload)
+                })
+            }
             _ => true,
         }
     }

@@ -100,6 +100,10 @@ impl Group {
         self.key.set(key);
     }
 
+    pub(super) fn encrypts(&self) -> bool {
+        self.key.encrypts()
+    }
+
     /// The same group for sessions whose payloads the caller puts into datagrams of its own.
     pub(crate) fn without_key(self) -> Self {
         Self { key: Credential::default(), ..self }
@@ -225,17 +229,19 @@ impl Group {
         self.append(out, false, body);
     }
 
-    /// Appends a datagram to `out`. It is authenticated or encrypted, unless it stays in this process.
+    /// Appends a datagram to `out`. `is_local`: it stays in this process.
     pub(super) fn append(&self, out: &mut Vec<u8>, is_local: bool, body: impl FnOnce(&mut Vec<u8>)) {
+        self.key.seal(self.append_unsealed(out, body), is_local);
+    }
+
+    fn append_unsealed<'a>(&self, out: &'a mut Vec<u8>, body: impl FnOnce(&mut Vec<u8>)) -> &'a mut [u8] {
         let start = out.len();
         out.resize(start + HEADER_BYTES, 0);
         body(out);
         let payload_bytes = (out.len() - start - HEADER_BYTES) as u16;
         let header = self.origin.message(View(0), ReplicaSet::EMPTY, payload_bytes);
         out[start..start + HEADER_BYTES].copy_from_slice(header.as_bytes());
-        if !is_local {
-            self.key.seal(&mut out[start..]);
-        }
+        &mut out[start..]
     }
 
     /// Writes the datagram of a payload into `out`.
@@ -251,22 +257,23 @@ impl Group {
     /// Writes a request's datagram into `out`. The command was checked.
     pub fn encode_request(&self, request: &ClientRequest<'_>, out: &mut Vec<u8>) {
         self.prepare_request(request, out);
-        self.key.seal(out);
+        self.key.seal(out, false);
     }
 
     /// Like [`Self::encode_request`], but leaves the key to [`Self::seal_copy`].
     pub(super) fn prepare_request(&self, request: &ClientRequest<'_>, out: &mut Vec<u8>) {
         out.clear();
-        self.append(out, true, |out| {
+        self.append_unsealed(out, |out| {
             request.encode(out).expect("a checked command is shorter than 64 KiB");
         });
     }
 
     /// Writes an authenticated or encrypted copy of a datagram into `out`, if there is a key.
-    pub(super) fn seal_copy(&self, datagram: &[u8], out: &mut Vec<u8>) {
+    pub(super) fn seal_copy(&self, datagram: &[u8], is_local: bool, out: &mut Vec<u8>) {
+        out.clear();
         if self.key.exists() {
             datagram.clone_into(out);
-            self.key.seal(out);
+            self.key.seal(out, is_local);
         }
     }
 

@@ -528,3 +528,20 @@ fn a_read_elsewhere_does_not_make_the_leader_forgotten() {
         assert_eq!(session.target(), usize::from(leader));
     }
 }
+
+#[test]
+fn plaintext_for_the_local_member_never_goes_to_another() {
+    let (group, now) = (group(), Instant::now());
+    group.hold(&electrode::auth::Key::new(1, [1; 16]).unwrap().with_encryption());
+    let has_plaintext = |session: &Session| session.packets().any(|packet| packet.ends_with(&[7; 16]));
+    for bytes in [16, 4000, 40_000] {
+        let mut session = Session::<()>::new(0).beside(0);
+        session.begin_as(&group, Verb::Write, &vec![7; bytes], now);
+        assert!(has_plaintext(&session));
+        session.set_target(1);
+        assert!(!has_plaintext(&session));
+        assert!(session.ask_now(&group, 1, now) && !has_plaintext(&session));
+        let mut reflected = session.packets().next().unwrap().to_vec();
+        assert!(group.decrypt(&mut reflected).is_empty());
+    }
+}
