@@ -110,8 +110,10 @@ impl Remote {
     /// Whether reads are answered by a member from what it has, however old.
     pub fn read_from(&mut self, member: Option<usize>) {
         if member != self.local.as_ref().map(|(member, _)| *member) {
-            self.local =
-                member.map(|member| (member, Session::new(member).with_local_reads().with_discovery()));
+            self.local = member.map(|member| {
+                let session = Session::new(member).with_local_reads().with_discovery();
+                (member, self.near.iter().fold(session, |session, (near, _)| session.beside(*near)))
+            });
         }
     }
 
@@ -145,7 +147,8 @@ impl Remote {
         loop {
             let length =
                 tokio::time::timeout_at(until.into(), socket.recv(&mut buffer[..])).await.ok()?.ok()?;
-            if let Some(Packet::StatusReply { nonce, json }) = group.parse(&buffer[..length])
+            if let Some(Packet::StatusReply { nonce, json }) =
+                group.parse(group.decrypt(&mut buffer[..length]))
                 && nonce == asked
             {
                 return serde_json::from_slice(json).ok();
@@ -224,7 +227,7 @@ impl Remote {
                     Packet::parse(&reply).ok()
                 }
                 received = socket.recv(&mut buffer[..]) => match received {
-                    Ok(length) => group.parse(&buffer[..length]),
+                    Ok(length) => group.parse(group.decrypt(&mut buffer[..length])),
                     Err(error) => {
                         if !is_passing(&error) {
                             tokio::time::sleep_until(until.into()).await;

@@ -138,6 +138,10 @@ impl BatchSocket {
         &self.buffer[self.datagrams[i].clone()]
     }
 
+    pub(super) fn datagram_mut(&mut self, i: usize) -> &mut [u8] {
+        &mut self.buffer[self.datagrams[i].clone()]
+    }
+
     /// Sends all packets, neighbours of one length as one that the stack cuts apart (UDP_SEGMENT). What the kernel
     /// does not take is lost like any datagram: the sender's timer heals it.
     pub fn send<'p>(&mut self, packets: impl Iterator<Item = &'p [u8]>) -> io::Result<()> {
