@@ -22,6 +22,8 @@ pub(super) fn begin_life(
     before: u32,
     now: &Persisted,
 ) -> Result<Past, StorageError> {
+    // A replacement that crashed before it wrote this file has not recorded its loss yet (D9).
+    let before = if is_replacement(now.born) && past == Past::default() { 0 } else { before };
     if before == 0 && is_replacement(now.born) {
         // Of a start that came to nothing.
         past = Past::default();

@@ -106,3 +106,13 @@ fn the_directory_is_locked_while_it_is_open() {
     drop(opened);
     drop(RealFiles::open(dir.path()).unwrap());
 }
+
+#[test]
+fn a_replacement_that_crashed_between_its_first_two_files_still_recovers() {
+    for mode in [Durability::Memory, Durability::Disk] {
+        let dir = tempfile::tempdir().unwrap();
+        drop(open(dir.path(), mode, ID, HASH, Empty::Lost).unwrap());
+        std::fs::remove_file(dir.path().join(past_file::FILE)).unwrap();
+        assert!(open(dir.path(), mode, ID, HASH, Empty::Wrong).unwrap().past.forgot(), "{mode}");
+    }
+}
