@@ -396,6 +396,14 @@ pub fn reachable(addr: &SocketAddr) -> std::result::Result<(), String> {
     }
 }
 
+/// An address for a member whose real one is not known yet: a privileged, unassigned port at the endpoint's `own` address.
+/// Packets for it never leave the host. Unlike a local member, it does not rule out the eBPF backend.
+#[doc(hidden)]
+pub fn placeholder(mut own: SocketAddr, member: usize) -> SocketAddr {
+    own.set_port(916 + member as u16);
+    own
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

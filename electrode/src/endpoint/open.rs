@@ -277,7 +277,9 @@ fn ebpf(
 
     let unavailable = |reason: String, hint: &str| Error::Unavailable { reason, hint: hint.into() };
     // First what no privilege changes.
-    let mut peers = config.peers().iter().map(|peer| config.members[peer.index()]);
+    let mut peers = config.peers().iter().map(|peer| peer.index()).filter_map(|peer| {
+        Some(config.members[peer]).filter(|addr| *addr != crate::config::placeholder(config.addr(), peer))
+    });
     if let Some(local) = peers.find(|peer| is_local(config.addr(), *peer)) {
         return Err(unavailable(
             format!("member {local} is on this host, and local traffic bypasses the eBPF hooks"),

@@ -57,6 +57,7 @@ impl Roll {
         (self.applied, self.voters) = (roster.applied, roster.voters);
         for (index, said) in roster.members().into_iter().enumerate() {
             match self.addresses.get_mut(index) {
+                Some(_) if said.ip().is_unspecified() => {}
                 // The interface of a link-local address is this host's to know, and stays.
                 Some(known) => {
                     known.set_ip(said.ip());
