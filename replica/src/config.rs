@@ -303,7 +303,7 @@ impl ClusterConfig {
     /// Reads and validates a file. Hosts that it names and that are not known here have no address (`0.0.0.0`): a client can do
     /// without some of them.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
-        group::Group::load_with(path, &mut hosts::or_nobody).map(|group| group.config)
+        group::Group::load_partial(path).map(|group| group.config)
     }
 
     /// Parses and validates the text of a file. Hosts that it names are not looked up: they have no address (`0.0.0.0`).

@@ -6,6 +6,7 @@
 //! |---|---|
 //! | [`App`] | your state machine, with typed commands; the rules for `apply` and for upgrades |
 //! | [`Node`], [`Builder`], [`Group`] | run a member in this process |
+//! | [`Startup`] | start in a container: wait for DNS, and tell a first start from a lost disk |
 //! | [`ClusterConfig`], [`Durability`], [`Timeouts`] | the settings of a group, as in cluster.toml |
 //! | [`Admin`], [`Probes`] | reload, leadership transfer, planned stop, health and metrics |
 //! | [`Client`] | send requests from outside the group |
@@ -57,7 +58,7 @@ pub use machine::{
 pub use node::driver::{DriverError, Notice, Remedy};
 pub use node::opening::OpenError;
 pub use node::{Admin, Health, NotSafe, Probes, ReloadError, TransferError};
-pub use node::{Builder, Group, Node, RawNode, Role, Status, Stopped, Watch};
+pub use node::{Builder, Group, Node, RawNode, Role, StartMode, Startup, Status, Stopped, Watch};
 pub use on_disk::{Batch, DiskStateMachine, MachineError, OnDisk};
 pub use storage::StorageError;
 pub use wire::log_report::{LogReport, LogState};

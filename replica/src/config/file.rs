@@ -42,6 +42,7 @@ struct Raw {
     log_level: LogLevel,
     state_bytes_max: Option<Spanned<u64>>,
     loss_window_ms: Option<Spanned<u64>>,
+    auto_bootstrap: Option<bool>,
     #[serde(default)]
     offloads: OffloadChoice,
     timeouts: Option<Spanned<Timeouts>>,
@@ -54,6 +55,7 @@ struct RawReplica {
     index: Spanned<u32>,
     address: Spanned<String>,
     first_address: Option<Spanned<String>>,
+    listen_address: Option<Spanned<String>>,
     votes: Option<Spanned<bool>>,
 }
 
@@ -76,8 +78,41 @@ pub(super) fn parse(text: &str, look_up: &mut LookUp<'_>) -> Result<Group, Confi
         number(text, "state_bytes_max", &raw.state_bytes_max, &rule, |n| n >= STATE_BYTES_MIN)?;
     let rule = format!("{} to {} milliseconds", LOSS_WINDOW_MS.start(), LOSS_WINDOW_MS.end());
     let ms = number(text, "loss_window_ms", &raw.loss_window_ms, &rule, |ms| LOSS_WINDOW_MS.contains(&ms))?;
-    let config = validate(text, raw, look_up)?;
-    Ok(Group { config, state_bytes_max, loss_window: ms.map(Duration::from_millis) })
+    let config = validate(text, &raw, look_up)?;
+    Ok(Group {
+        listen_addresses: listen_addresses(text, raw.replicas.get_ref(), &config.replicas)?,
+        config,
+        state_bytes_max,
+        loss_window: ms.map(Duration::from_millis),
+        auto_bootstrap: raw.auto_bootstrap.unwrap_or(true),
+    })
+}
+
+fn listen_addresses(
+    text: &str,
+    raw: &[RawReplica],
+    advertised: &[SocketAddr],
+) -> Result<BTreeMap<u8, SocketAddr>, ConfigError> {
+    let mut addresses = BTreeMap::new();
+    for replica in raw {
+        let Some(written) = &replica.listen_address else { continue };
+        let index = *replica.index.get_ref() as u8;
+        let refuse = |reason| {
+            ConfigError::at(text, written.span(), format!("replica {index}, listen_address: {reason}"))
+        };
+        let address: SocketAddr = written.get_ref().parse().map_err(|_| {
+            refuse("use an IP address and port, such as \"172.17.0.2:7100\" or \"0.0.0.0:7100\"".to_owned())
+        })?;
+        if !address.ip().is_unspecified() || address.port() == 0 {
+            electrode::config::reachable(&address).map_err(refuse)?;
+        }
+        let advertised = advertised[usize::from(index)];
+        if !advertised.ip().is_unspecified() && advertised.is_ipv4() != address.is_ipv4() {
+            return Err(refuse(format!("use the IP version of {advertised}")));
+        }
+        addresses.insert(index, address);
+    }
+    Ok(addresses)
 }
 
 /// An error at the line of `value`.
@@ -103,7 +138,7 @@ fn number<T: Copy + Display>(
     }
 }
 
-fn validate(text: &str, raw: Raw, look_up: &mut LookUp<'_>) -> Result<ClusterConfig, ConfigError> {
+fn validate(text: &str, raw: &Raw, look_up: &mut LookUp<'_>) -> Result<ClusterConfig, ConfigError> {
     if raw.key_file.as_ref().is_some_and(|key_file| key_file.get_ref().is_empty()) {
         let reason = "key_file is empty: set it to the path of a key file, or remove the line";
         return invalid(text, raw.key_file.as_ref(), reason);
@@ -177,8 +212,8 @@ fn validate(text: &str, raw: Raw, look_up: &mut LookUp<'_>) -> Result<ClusterCon
         payload_bytes_max,
         mtu,
         quorum_window,
-        key_file: raw.key_file.map(|key_file| key_file.into_inner().into()),
-        client_key_file: raw.client_key_file.map(|key_file| key_file.into_inner().into()),
+        key_file: raw.key_file.as_ref().map(|key_file| key_file.get_ref().into()),
+        client_key_file: raw.client_key_file.as_ref().map(|key_file| key_file.get_ref().into()),
         protected: raw.protected,
         log_level: raw.log_level,
     })
@@ -250,7 +285,9 @@ fn found(
         let refuse = |reason| ConfigError::at(text, address.span(), format!("replica {index}: {reason}"));
         found.push(match read(address.get_ref()).map_err(refuse)? {
             Written::Address(address) => vec![address],
-            Written::Name(host) if names.values().any(|other| *other == host) => {
+            Written::Name(host)
+                if names.values().any(|other| hosts::canonical(other) == hosts::canonical(&host)) =>
+            {
                 return Err(refuse(format!("{host} is listed twice")));
             }
             Written::Name(host) => {

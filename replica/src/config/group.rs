@@ -1,5 +1,6 @@
 //! The group, as whoever starts a member or a client names it.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
 use std::ops::{Deref, DerefMut};
@@ -32,6 +33,8 @@ pub struct Group {
     /// Of the member that is started with it.
     pub(crate) state_bytes_max: Option<u64>,
     pub(crate) loss_window: Option<Duration>,
+    pub(crate) auto_bootstrap: bool,
+    pub(crate) listen_addresses: BTreeMap<u8, SocketAddr>,
 }
 
 impl Group {
@@ -50,9 +53,43 @@ impl Group {
         Self::load_with(path.as_ref(), &mut hosts::system)
     }
 
+    /// Like [`Self::load`], but a member whose host name does not resolve gets the unspecified address.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file is unreadable or invalid.
+    pub fn load_partial(path: impl AsRef<Path>) -> Result<Self, ConfigError> {
+        Self::load_with(path.as_ref(), &mut hosts::or_nobody)
+    }
+
+    /// Returns the `listen_address` of a member behind NAT.
+    pub fn listen_address(&self, member: u8) -> Option<SocketAddr> {
+        self.listen_addresses.get(&member).copied()
+    }
+
+    /// Makes `member` bind `address` instead of the address that it advertises. A wildcard IP selects the local address that
+    /// routes to the other members. The NAT must translate between the two addresses in both directions, including the ports.
+    ///
+    /// [`ClusterConfig::to_toml`] does not write this setting.
+    #[doc(alias = "NAT", alias = "advertise")]
+    pub fn set_listen_address(&mut self, member: u8, address: SocketAddr) {
+        self.listen_addresses.insert(member, address);
+    }
+
     pub(crate) fn load_with(path: &Path, look_up: &mut LookUp<'_>) -> Result<Self, ConfigError> {
-        let bytes = read(path).map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
-        let mut group = text::decode(&bytes)
+        Self::parse_file(path, &Self::read(path)?, look_up)
+    }
+
+    pub(crate) fn read(path: &Path) -> Result<Vec<u8>, ConfigError> {
+        read(path).map_err(|source| ConfigError::Read { path: path.to_owned(), source })
+    }
+
+    pub(crate) fn parse_file(
+        path: &Path,
+        bytes: &[u8],
+        look_up: &mut LookUp<'_>,
+    ) -> Result<Self, ConfigError> {
+        let mut group = text::decode(bytes)
             .map_err(|(line, reason)| ConfigError::Line { path: None, line, reason })
             .and_then(|text| file::parse(text, look_up))
             .map_err(|error| error.in_file(path))?;
@@ -93,7 +130,13 @@ impl Group {
 
 impl From<ClusterConfig> for Group {
     fn from(config: ClusterConfig) -> Self {
-        Self { config, state_bytes_max: None, loss_window: None }
+        Self {
+            config,
+            state_bytes_max: None,
+            loss_window: None,
+            auto_bootstrap: true,
+            listen_addresses: BTreeMap::new(),
+        }
     }
 }
 

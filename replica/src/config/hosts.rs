@@ -20,12 +20,27 @@ pub(crate) type LookUp<'a> = dyn FnMut(&str) -> io::Result<Vec<IpAddr>> + 'a;
 
 /// As the system does it. That may take seconds.
 pub(crate) fn system(host: &str) -> io::Result<Vec<IpAddr>> {
+    // glibc does not match an absolute name in /etc/hosts. Dropping the dot instead would apply the search domains.
+    if let Some(name) = host.strip_suffix('.') {
+        let listed = in_hosts_file(&std::fs::read_to_string("/etc/hosts").unwrap_or_default(), name);
+        if !listed.is_empty() {
+            return Ok(listed);
+        }
+    }
     let addresses = (host, 0).to_socket_addrs()?;
     Ok(addresses.map(|address| address.ip()).collect())
 }
 
+fn in_hosts_file(text: &str, host: &str) -> Vec<IpAddr> {
+    let address = |line: &str| {
+        let mut words = line.split('#').next()?.split_whitespace();
+        words.next()?.parse().ok().filter(|_| words.any(|name| name.eq_ignore_ascii_case(host)))
+    };
+    text.lines().filter_map(address).collect()
+}
+
 /// Looks for nothing: the host has no address.
-pub(super) fn nobody(_: &str) -> io::Result<Vec<IpAddr>> {
+pub(crate) fn nobody(_: &str) -> io::Result<Vec<IpAddr>> {
     Ok(vec![Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()])
 }
 
@@ -38,6 +53,7 @@ pub(super) fn or_nobody(host: &str) -> io::Result<Vec<IpAddr>> {
 pub(super) fn read(written: &str) -> Option<String> {
     let written = written.to_ascii_lowercase();
     let (host, port) = written.rsplit_once(':')?;
+    let host = host.strip_suffix('.').unwrap_or(host);
     let is_label = |label: &str| {
         let chars = label.bytes().all(|c| c.is_ascii_alphanumeric() || c == b'-' || c == b'_');
         chars && (1..=63).contains(&label.len()) && !label.starts_with('-') && !label.ends_with('-')
@@ -49,10 +65,20 @@ pub(super) fn read(written: &str) -> Option<String> {
     (is_host && is_named && port.parse::<u16>().is_ok_and(|port| port != 0)).then_some(written)
 }
 
+/// Splits the result of [`read`] into host and port.
+pub(crate) fn split(name: &str) -> (&str, u16) {
+    let (host, port) = name.rsplit_once(':').unwrap_or_default();
+    (host, port.parse().unwrap_or_default())
+}
+
+/// A trailing dot changes how a name is resolved, but not which member it identifies.
+pub(super) fn canonical(name: &str) -> String {
+    name.replace(".:", ":")
+}
+
 /// The addresses of what [`read`] gave.
 pub(super) fn find(name: &str, look_up: &mut LookUp<'_>) -> io::Result<Vec<SocketAddr>> {
-    let (host, port) = name.rsplit_once(':').expect("a port was read");
-    let port = port.parse().expect("a port was read");
+    let (host, port) = split(name);
     let found = look_up(host)?;
     if found.is_empty() {
         return Err(io::Error::new(io::ErrorKind::NotFound, "it has no address"));
@@ -76,7 +102,9 @@ impl ClusterConfig {
         let HostNames { addresses, first_addresses } = &self.host_names;
         let first = self.first_addresses.get(&replica).map(SocketAddr::to_string);
         let named = first_addresses.get(&replica).or_else(|| addresses.get(&replica));
-        first.or_else(|| named.cloned()).unwrap_or_else(|| self.replicas[replica].to_string())
+        first
+            .or_else(|| named.map(|name| canonical(name)))
+            .unwrap_or_else(|| self.replicas[replica].to_string())
     }
 
     /// Where a replica is, for people.
@@ -126,7 +154,7 @@ mod tests {
     #[test]
     fn names_are_told_from_addresses_with_a_mistake() {
         assert_eq!(read("DB1.Example:7100").as_deref(), Some("db1.example:7100"));
-        for good in ["localhost:1", "a_b-c.d:65535", "10.example:1"] {
+        for good in ["localhost:1", "a_b-c.d:65535", "10.example:1", "db0.test.:7100"] {
             assert!(read(good).is_some(), "{good}");
         }
         for wrong in [
@@ -136,6 +164,9 @@ mod tests {
             "10.0.0.256:7100",
             "10.0.0:1",
             "a..b:1",
+            "a..:1",
+            ".:1",
+            "10.0.0.1.:1",
             "-a:1",
             ":1",
             "a b:1",
@@ -143,6 +174,18 @@ mod tests {
         ] {
             assert_eq!(read(wrong), None, "{wrong}");
         }
+    }
+
+    #[test]
+    fn an_absolute_name_is_the_same_member() {
+        let hash = |host| {
+            let text = format!("group = 1\nreplicas = [{{ index = 0, address = '{host}:7100' }}]");
+            ClusterConfig::parse(&text).unwrap().config_hash()
+        };
+        assert_eq!(hash("db0.test."), hash("db0.test"));
+        assert!(system("localhost.").unwrap()[0].is_loopback());
+        let file = "10.0.0.1 a DB0.test\n10.0.0.2 b # db0.test\n\n10.0.0.3 db0.test.example";
+        assert_eq!(in_hosts_file(file, "db0.test"), [IpAddr::from([10, 0, 0, 1])]);
     }
 
     #[test]

@@ -385,3 +385,18 @@ fn hosts_are_named_and_keep_their_place_wherever_they_are() {
     assert!(refused(&named, "127.0.1.1").contains("db2.example:7100 resolves to 127.0.1.1 on this host"));
     assert!(refused(&named, "10.0.0.2").contains("listed twice"));
 }
+
+#[test]
+fn a_listen_address_is_validated_and_does_not_identify_the_group() {
+    let plain = "group = 1\n[[replicas]]\nindex = 0\naddress = '10.0.0.1:7100'\n";
+    let parse = |listen| file::parse(&format!("{plain}listen_address = '{listen}'"), &mut hosts::nobody);
+    for listen in ["0.0.0.0:7200", "172.17.0.2:7100"] {
+        let group = parse(listen).unwrap();
+        assert_eq!(group.listen_address(0), listen.parse().ok());
+        assert_eq!(group.config_hash(), ClusterConfig::parse(plain).unwrap().config_hash());
+    }
+    for listen in ["", "db0:7100", "0.0.0.0:0", "239.0.0.1:7100", "[::]:7100"] {
+        let error = parse(listen).unwrap_err().to_string();
+        assert!(error.starts_with("line 5: replica 0, listen_address: "), "{error}");
+    }
+}

@@ -98,6 +98,7 @@ plants! {
     W2, "W2", "unit test only: a fenced write is admitted in any view";
     W3, "W2", "unit test only: a write is reported as fenced before the new view has applied an op";
     R1, "D14", "unit test only: a restored member admits an initial voter that lacks the backup";
+    R2, "D16", "unit test only: an empty member bootstraps once a majority reports no state";
     J3, "D15", "unit test only: a state machine on disk applies ops that its member has not stored";
 }
 
@@ -109,7 +110,7 @@ impl Plant {
 
     /// Whether it concerns writers, backups, or state machines that are slow or on disk, which no seed draws.
     pub fn needs_unit_test(self) -> bool {
-        matches!(self, Self::J1 | Self::J2 | Self::W1 | Self::W2 | Self::W3 | Self::R1 | Self::J3)
+        matches!(self, Self::J1 | Self::J2 | Self::W1 | Self::W2 | Self::W3 | Self::R1 | Self::R2 | Self::J3)
     }
 
     /// Whether it is in the model of the kernel's side or in how that outlives its process, and not in what ships:
@@ -180,7 +181,7 @@ mod tests {
             let one = Plants::from(*plant);
             assert_eq!(Plant::ALL.iter().filter(|p| one.has(**p)).collect::<Vec<_>>(), [plant]);
         }
-        assert_eq!(Plant::ALL.len(), 62);
+        assert_eq!(Plant::ALL.len(), 63);
         assert!("A10".parse::<Plant>().is_err());
     }
 }

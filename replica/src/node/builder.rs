@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use electrode::config::EndpointConfig;
 
+use super::StartMode;
 use super::driver::{Notice, Remedy};
 use super::handle::{NodeOptions, RawNode};
 use super::key_source::KeySource;
@@ -108,6 +109,12 @@ impl<N> Builder<N> {
     #[must_use]
     pub fn replaces_lost(self, is_lost: bool) -> Self {
         Self { empty: if is_lost { Empty::Lost } else { self.empty }, ..self }
+    }
+
+    /// Applies the decision of [`Startup::wait`](crate::Startup::wait).
+    #[must_use]
+    pub fn start_mode(self, mode: StartMode) -> Self {
+        self.bootstrap(mode == StartMode::Bootstrap).replaces_lost(mode == StartMode::Replace)
     }
 
     /// Bootstraps this member of a new group from a [backup](crate::BackupSource). Give every initial voter a copy of the same file,
@@ -249,8 +256,7 @@ impl<N: From<RawNode>> Builder<N> {
     pub fn start(mut self) -> Result<N, OpenError> {
         let launch = self.launcher.take().expect("only an `Opening` has none");
         let (options, id) = (std::mem::take(&mut self.node), usize::from(self.id));
-        let clients =
-            session::Group::new(&self.group).beside(id).reading_at(self.group.follower_reads.then_some(id));
+        let clients = session::Group::new(&self.group).reading_at(self.group.follower_reads.then_some(id));
         // Clients get the key even if this member requires none, because others may require it already.
         let source = |file| KeySource::new(file, Arc::default()).with_clients(clients.clone());
         self.keys = self.group.key_file.clone().map(source);

@@ -96,6 +96,8 @@ pub struct Driver<M> {
     /// Where the configuration has the members, and who in this process wants to know where they are.
     listed: Vec<SocketAddr>,
     clients: Vec<session::Group>,
+    /// The current addresses as other hosts know them. Those of unresolved members are unspecified.
+    advertised: Vec<SocketAddr>,
     pacer: SnapshotPacer,
     log_slots: u64,
     quiet: u32,
@@ -143,6 +145,7 @@ impl<M: StateMachine> Driver<M> {
         inbox.path_mtu.doubt(replica.peers());
         Ok(Self {
             listed: endpoint.members().to_vec(),
+            advertised: endpoint.members().to_vec(),
             clients: Vec::new(),
             pacer: SnapshotPacer::default(),
             endpoint,

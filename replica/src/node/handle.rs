@@ -321,6 +321,8 @@ impl RawNode {
         let (queue, transport) = (Arc::clone(&local.consumer.queue), local.transport.clone());
         driver.guide(own);
         driver.guide(clients.clone());
+        // The clients now know the address that this member is bound to.
+        let clients = clients.beside(id.index());
 
         let (monitor, (commands, received)) = (Monitor::default(), mpsc::channel());
         let probes = Probes::new(monitor.clone(), clients.clone(), id.index()).map_err(OpenError::Thread)?;

@@ -1,8 +1,10 @@
 //! A member of the group: the core with its endpoint and its storage.
 
+mod addresses;
 mod admin;
 mod app_thread;
 mod builder;
+mod census;
 mod compat;
 pub mod driver;
 mod handle;
@@ -18,6 +20,7 @@ pub mod process;
 pub mod safe_to_stop;
 pub mod settings;
 mod snapshot_probe;
+mod startup;
 mod status;
 pub mod status_client;
 mod thread;
@@ -32,4 +35,5 @@ pub use handle::{Node, RawNode};
 pub use probes::{Health, Probes};
 pub use safe_to_stop::NotSafe;
 pub use settings::ReloadError;
+pub use startup::{StartMode, Startup};
 pub use status::{Role, Status, Stopped, Watch};

@@ -18,8 +18,8 @@ use crate::config::{ConfigError, hosts};
 const FILE: &str = "hosts.json";
 /// Between two lookups.
 const PAUSE: Duration = Duration::from_secs(5);
-/// Between two tries to start.
-const TRY_AGAIN: Duration = Duration::from_secs(1);
+/// Between two tries to start, and between lookups while a name is missing.
+pub(super) const TRY_AGAIN: Duration = Duration::from_secs(1);
 
 /// Addresses by host.
 type Book = BTreeMap<String, Vec<IpAddr>>;
@@ -27,10 +27,7 @@ type Book = BTreeMap<String, Vec<IpAddr>>;
 /// Reads a cluster.toml for a member, and waits for hosts that are not known yet: those of a new group may start in any order. One that
 /// is gone, and its name too, is where it was when this member started last. `tell` hears what is waited for.
 pub fn load(path: &Path, data_dir: Option<&Path>, mut tell: impl FnMut(&str)) -> Result<Group, ConfigError> {
-    let book: Book = data_dir
-        .and_then(|dir| std::fs::read(dir.join(FILE)).ok())
-        .and_then(|bytes| serde_json::from_slice(&bytes).ok())
-        .unwrap_or_default();
+    let book = recall(data_dir);
     let mut told = String::new();
     loop {
         let mut look_up =
@@ -71,10 +68,14 @@ pub fn remember(group: &Group, data_dir: &Path) -> io::Result<()> {
     std::fs::write(data_dir.join(FILE), serde_json::to_vec(&book)?)
 }
 
+fn recall(data_dir: Option<&Path>) -> Book {
+    let bytes = data_dir.and_then(|dir| std::fs::read(dir.join(FILE)).ok());
+    bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default()
+}
+
 fn book(group: &Group) -> Book {
     let named = group.host_names.addresses.iter();
-    let host = |name: &String| name.rsplit_once(':').map_or_else(String::new, |(host, _)| host.to_owned());
-    named.map(|(index, name)| (host(name), vec![group.replicas[*index].ip()])).collect()
+    named.map(|(index, name)| (hosts::split(name).0.to_owned(), vec![group.replicas[*index].ip()])).collect()
 }
 
 /// What is known of a host.
@@ -82,6 +83,8 @@ fn book(group: &Group) -> Book {
 enum Answer {
     Wanted,
     Known(Vec<IpAddr>),
+    /// The last addresses of a name that no longer resolves.
+    Stale(Vec<IpAddr>),
     Unknown(String),
 }
 
@@ -106,8 +109,13 @@ impl Shared {
             let mut answers = lock(&self.answers);
             let before = answers.get(&host);
             // Without its name a host stays where it is.
-            let is_lost = matches!((before, &answer), (Some(Answer::Known(_)), Answer::Unknown(_)));
-            if !is_lost && before != Some(&answer) {
+            let answer = match (before, answer) {
+                (Some(Answer::Known(last) | Answer::Stale(last)), Answer::Unknown(_)) => {
+                    Answer::Stale(last.clone())
+                }
+                (_, answer) => answer,
+            };
+            if before != Some(&answer) {
                 answers.insert(host, answer);
                 self.news.store(true, Ordering::Release);
             }
@@ -130,13 +138,54 @@ impl Names {
         Self { shared: Arc::new(shared), wake: OnceLock::new() }
     }
 
+    /// Resolves the group's names on this thread, falling back on the addresses of the last start.
+    pub fn resolve(group: &Group, data_dir: Option<&Path>) -> Self {
+        let (names, mut last) = (Self::new(group), recall(data_dir));
+        for (host, answer) in lock(&names.shared.answers).iter_mut() {
+            *answer = last.remove(host).map_or(Answer::Wanted, Answer::Stale);
+        }
+        names.shared.look();
+        names
+    }
+
+    /// Like [`Self::look_up`], but a peer of `me` counts as unresolved while another member has an equal or better claim to its
+    /// address. Orchestrators reuse addresses, so a stale record can point to another member.
+    pub fn look_up_for(&self, group: &Group, me: usize, host: &str) -> io::Result<Vec<IpAddr>> {
+        let mut addresses = self.look_up(host)?;
+        let answers = lock(&self.shared.answers);
+        let host_of = |member| group.host_names.addresses.get(&member).map(|name| hosts::split(name).0);
+        let is_stale = matches!(answers.get(host), Some(Answer::Stale(_)));
+        let claims = |member: usize, ip: &IpAddr| match host_of(member).and_then(|host| answers.get(host)) {
+            _ if member == me && group.replicas[me].ip() == *ip => true,
+            Some(Answer::Known(ips)) => ips.contains(ip),
+            Some(Answer::Stale(ips)) => (is_stale || member == me) && ips.contains(ip),
+            _ => group.replicas[member].ip() == *ip,
+        };
+        let members = 0..group.replicas.len();
+        for member in
+            members.clone().filter(|member| host_of(*member) == Some(host) && host_of(me) != Some(host))
+        {
+            let port = group.replicas[member].port();
+            for rival in
+                members.clone().filter(|rival| *rival != member && group.replicas[*rival].port() == port)
+            {
+                addresses.retain(|ip| !claims(rival, ip));
+            }
+        }
+        if addresses.is_empty() { hosts::nobody(host) } else { Ok(addresses) }
+    }
+
     /// Begins to look.
     pub fn follow(&self) -> io::Result<()> {
         let (shared, (wake, woken)) = (Arc::clone(&self.shared), sync_channel(1));
         self.wake.get_or_init(|| wake);
         let resolve = move || {
-            while woken.recv_timeout(PAUSE) != Err(RecvTimeoutError::Disconnected) {
+            let mut pause = TRY_AGAIN;
+            while woken.recv_timeout(pause) != Err(RecvTimeoutError::Disconnected) {
                 shared.look();
+                let is_missing =
+                    lock(&shared.answers).values().any(|answer| matches!(answer, Answer::Stale(_)));
+                pause = if is_missing { TRY_AGAIN } else { PAUSE };
             }
         };
         std::thread::Builder::new().name("electrode-names".into()).spawn(resolve).map(drop)
@@ -151,11 +200,13 @@ impl Names {
     pub fn look_up(&self, host: &str) -> io::Result<Vec<IpAddr>> {
         let mut answers = lock(&self.shared.answers);
         let answer = answers.get(host).cloned().unwrap_or(Answer::Wanted);
-        if let Answer::Known(addresses) = answer {
+        if let Answer::Known(addresses) | Answer::Stale(addresses) = answer {
             return Ok(addresses);
         }
-        answers.insert(host.to_owned(), Answer::Wanted);
-        let _ = self.wake.get().map(|wake| wake.try_send(()));
+        if let Some(wake) = self.wake.get() {
+            answers.insert(host.to_owned(), Answer::Wanted);
+            let _ = wake.try_send(());
+        }
         match answer {
             Answer::Unknown(reason) => Err(io::Error::new(io::ErrorKind::NotFound, reason)),
             _ => Err(io::ErrorKind::WouldBlock.into()),
@@ -184,6 +235,27 @@ mod tests {
         std::fs::write(dir.path().join(FILE), gone(&book)).unwrap();
         std::fs::write(&file, gone(NAMED)).unwrap();
         assert_eq!(load(&file, Some(dir.path()), |text| panic!("{text}")).unwrap().replicas, group.replicas);
+    }
+
+    #[test]
+    fn a_reused_address_goes_to_the_member_with_the_better_claim() {
+        let entries = [0, 1, 2].map(|id| format!("{{ index = {id}, address = 'db{id}:7100' }}")).join(",");
+        let group: Group =
+            crate::ClusterConfig::parse(&format!("group = 1\nreplicas = [{entries}]")).unwrap().into();
+        let ip = |host| IpAddr::from([host; 4]);
+        let (known, stale) = (|host| Answer::Known(vec![ip(host)]), |host| Answer::Stale(vec![ip(host)]));
+        for (answers, expected) in [
+            ([known(1), known(2), stale(3)], [1, 2, 3]),
+            ([known(1), known(3), stale(3)], [1, 3, 0]),
+            ([known(1), known(3), known(3)], [1, 0, 0]),
+            ([known(1), known(1), stale(1)], [1, 0, 0]),
+            ([stale(1), known(1), known(3)], [1, 0, 3]),
+        ] {
+            let names = Names::new(&group);
+            lock(&names.shared.answers).values_mut().zip(answers).for_each(|(slot, answer)| *slot = answer);
+            let found = group.locate(&mut |host| names.look_up_for(&group, 0, host)).unwrap();
+            assert_eq!(found, expected.map(|host| (ip(host), 7100).into()));
+        }
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! From a configuration to a member that can run: its directory, its endpoint, what it remembers.
 
 use std::fmt;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,11 +14,11 @@ use electrode::{Choice, Endpoint};
 use super::builder::Builder;
 use super::driver::{Driver, DriverError};
 use super::key_source::KeySource;
-use super::memory;
+use super::{addresses, memory};
 use crate::backup::{BackupError, Restore};
 use crate::config::group::Group;
 use crate::config::key_file::KeyFileError;
-use crate::config::{ClusterConfig, Durability};
+use crate::config::{ClusterConfig, ConfigError, Durability};
 use crate::core::service::Service;
 use crate::core::snapshot::encoded::ReadParts;
 use crate::core::{CLIENT_SESSIONS_MAX, Memory, ReplicaConfig, StartError};
@@ -72,6 +73,27 @@ pub enum OpenError {
     /// A [`DiskStateMachine`](crate::DiskStateMachine) cannot run with these settings.
     #[error("a state machine on disk needs a data directory, and durability `disk` or `memory`")]
     OnDiskSettings,
+    /// The configuration file is unreadable or invalid.
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    /// The member's own address is unusable.
+    #[error("cannot bind UDP {address}: {source}")]
+    Listen {
+        /// The configured address.
+        address: SocketAddr,
+        /// The cause.
+        source: std::io::Error,
+    },
+    /// The caller of [`Startup::wait`](crate::Startup::wait) gave up.
+    #[error("the start was cancelled")]
+    Cancelled,
+}
+
+impl OpenError {
+    pub(super) fn listen(group: &Group, id: u8) -> impl Fn(std::io::Error) -> Self + Copy + use<> {
+        let address = group.listen_address(id).unwrap_or(group.replicas[usize::from(id)]);
+        move |source| Self::Listen { address, source }
+    }
 }
 
 /// Answers that a leader's kernel can give by itself.
@@ -108,6 +130,7 @@ impl<N> Builder<N> {
         }
         let needs_key = self.group.client_key_file.is_some();
         let key_file = self.keys.as_mut().map(|keys| keys.read_for(needs_key)).transpose()?;
+        let bound = self.group.bind_address(self.id).map_err(OpenError::listen(&self.group, self.id))?;
         let restore = match &self.backup {
             Some(_) if self.empty == Empty::Lost => return Err(BackupError::Replacement.into()),
             Some(file) => {
@@ -142,6 +165,13 @@ impl<N> Builder<N> {
             return Err(BackupError::Unfinished(self.data_dir.unwrap_or_default()).into());
         }
         let mut config = endpoint_config(&self.group, id, stored.persisted.incarnation);
+        let translated = addresses::for_endpoint(&config.members, id.index(), bound);
+        for (member, address) in translated.into_iter().enumerate() {
+            // Without a host name, an unspecified address is a mistake, which the endpoint reports.
+            if member == id.index() || self.group.host_names.addresses.contains_key(&member) {
+                config.members[member] = address;
+            }
+        }
         if self.answers_again && self.group.read_leases && self.group.kernel_reads {
             config.answers = ANSWERS;
         }
@@ -282,6 +312,7 @@ impl Opened {
             // A full disk must not stop a member in `memory` mode. The next start tries again.
             driver.warn(&format!("cannot record the state machine in the data directory: {error}"));
         }
+        driver.advertise(group.replicas.clone());
         driver.state_dirs = state_dirs;
         driver.renew_from(keys);
         driver.close_with(kernel_log);

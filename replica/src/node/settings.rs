@@ -1,6 +1,6 @@
 //! A member reads its cluster.toml again, without a pause: new members, addresses of others, timeouts, batching, memory, log level.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -29,6 +29,7 @@ pub struct SettingsSource {
     pub(super) current: Group,
     /// Of the file, whatever the command line said.
     durability: Option<Durability>,
+    listen_addresses: BTreeMap<u8, SocketAddr>,
     set_log_level: fn(LogLevel),
     names: Names,
     /// The file names a host that is being looked up.
@@ -89,8 +90,9 @@ impl SettingsSource {
         let names = Names::new(&current);
         let file =
             path.as_ref().and_then(|path| Group::load_with(path, &mut |host| names.look_up(host)).ok());
+        let listen_addresses = file.as_ref().unwrap_or(&current).listen_addresses.clone();
         let (asked, durability) = (Arc::default(), file.map(|file| file.durability));
-        Self { path, asked, current, durability, set_log_level: drop, names, waits: false }
+        Self { path, asked, current, durability, listen_addresses, set_log_level: drop, names, waits: false }
     }
 
     /// The same, read again on SIGHUP, which no longer ends the process.
@@ -132,7 +134,9 @@ impl SettingsSource {
         if self.waits || !self.names.take_news() {
             return Ok(Vec::new());
         }
-        let Ok(mut replicas) = self.current.locate(&mut |host| self.names.look_up(host)) else {
+        let Ok(mut replicas) =
+            self.current.locate(&mut |host| self.names.look_up_for(&self.current, me.index(), host))
+        else {
             return Ok(Vec::new());
         };
         let own = self.current.replicas[me.index()];
@@ -151,13 +155,15 @@ impl SettingsSource {
     ) -> Result<Option<Vec<String>>, ReloadError> {
         self.waits = false;
         let path = self.path.as_ref().ok_or(ReloadError::NoConfigFile)?;
-        let mut new = match Group::load_with(path, &mut |host| self.names.look_up(host)) {
-            Err(ConfigError::UnknownHost { source, .. }) if source.kind() == ErrorKind::WouldBlock => {
-                self.waits = true;
-                return Ok(None);
-            }
-            read => read?,
-        };
+        let mut new =
+            match Group::load_with(path, &mut |host| self.names.look_up_for(&self.current, me.index(), host))
+            {
+                Err(ConfigError::UnknownHost { source, .. }) if source.kind() == ErrorKind::WouldBlock => {
+                    self.waits = true;
+                    return Ok(None);
+                }
+                read => read?,
+            };
         if self.durability.is_some_and(|before| before != new.durability) {
             return Err(ReloadError::Immutable("durability"));
         }
@@ -165,6 +171,9 @@ impl SettingsSource {
         check(&self.current, &new, me)?;
         if new.loss_window != self.current.loss_window {
             return Err(ReloadError::NeedsRestart("loss_window_ms"));
+        }
+        if new.listen_address(me.0) != self.listen_addresses.get(&me.0).copied() {
+            return Err(ReloadError::NeedsRestart("listen_address"));
         }
         let mut changes = locate(new.replicas.clone())?;
         changes.extend(other_timeouts(&self.current.timeouts, &new.timeouts));

@@ -147,18 +147,27 @@ impl Diagnostics {
     }
 }
 
+fn address_of(endpoint: &Endpoint, member: electrode::types::ReplicaId) -> String {
+    let address = endpoint.members()[member.index()];
+    match address == electrode::config::placeholder(endpoint.local_addr(), member.index()) {
+        true => "(unresolved, or shared with another member's name)".into(),
+        false => address.to_string(),
+    }
+}
+
 /// Reports a warning of the core, with the addresses that only the endpoint knows.
 pub(super) fn report(warning: Warning, endpoint: &Endpoint, events: &mut Events) {
     match warning {
         Warning::Missing { members } => {
-            let addresses = members.iter().map(|member| endpoint.members()[member.index()].to_string());
+            let addresses = members.iter().map(|member| address_of(endpoint, member));
             let text = format!("{warning} They are expected at {}", addresses.collect::<Vec<_>>().join(", "));
             events.warn_always(About::default(), &text);
         }
         // Never suppressed as a repetition: the member was reachable since the last report.
         Warning::Silent { member } => {
             let (theirs, own) = (endpoint.members()[member.index()], endpoint.local_addr());
-            let text = format!("{warning}. Local address {own}, remote address {theirs}");
+            let text =
+                format!("{warning}. Local address {own}, remote address {}", address_of(endpoint, member));
             events.warn_always(About::member(member).at(theirs), &text);
         }
         Warning::OtherFounding { .. } => {

@@ -7,13 +7,22 @@ use electrode::types::ReplicaId;
 use super::{Driver, Remedy};
 use crate::core::{About, VoteChange};
 use crate::machine::StateMachine;
+use crate::node::addresses;
 
 impl<M: StateMachine> Driver<M> {
+    /// Sets the configured addresses, from which those of the endpoint were derived.
+    pub(in crate::node) fn advertise(&mut self, members: Vec<SocketAddr>) {
+        (self.listed, self.advertised) = (members.clone(), members);
+    }
+
     /// [`Replica::change_place`](crate::core::Replica::change_place).
     pub fn change_place(&mut self, member: ReplicaId, to: SocketAddr, only_tries: bool) -> VoteChange {
         self.count_acks();
-        let Self { endpoint, replica, .. } = self;
-        let (now, members) = (endpoint.now_ns(), endpoint.members());
+        let Self { endpoint, replica, advertised, .. } = self;
+        // Older releases cannot follow an unspecified address in the log, so placeholders stay.
+        let (now, me, mut members) =
+            (endpoint.now_ns(), replica.config().me.index(), endpoint.members().to_vec());
+        members[me] = advertised[me];
         // Those before it that came by a file get into the log first: a list of members has no holes.
         let mut before =
             (replica.config().members..member.index().min(members.len())).map(|id| ReplicaId(id as u8));
@@ -44,10 +53,21 @@ impl<M: StateMachine> Driver<M> {
 
     /// Has endpoint, replica and the clients of this process go by a file that says `listed`, or changes nothing. Says who has moved.
     pub fn locate(&mut self, listed: Vec<SocketAddr>) -> electrode::Result<Vec<String>> {
-        let (me, before) = (self.replica.config().me.index(), self.endpoint.members().to_vec());
+        let (me, before) = (self.replica.config().me.index(), self.advertised.clone());
         let mut members = self.replica.places().locate(&listed);
         let own = std::mem::replace(&mut members[me], before[me]);
-        self.endpoint.move_members(&members)?;
+        let bound = self.endpoint.members()[me];
+        let mut targets = addresses::for_endpoint(&members, me, bound);
+        // The log keeps the address of a removed member, which DNS may since have given to another.
+        for removed in
+            self.replica.places().removed().iter().map(ReplicaId::index).filter(|removed| *removed != me)
+        {
+            if members.iter().filter(|address| Some(*address) == members.get(removed)).count() > 1 {
+                targets[removed] = electrode::config::placeholder(bound, removed);
+            }
+        }
+        self.endpoint.move_members(&targets)?;
+        self.advertised.clone_from(&members);
         if own != before[me] {
             self.inbox.events.advise(
                 About::default(),
@@ -64,9 +84,15 @@ impl<M: StateMachine> Driver<M> {
             self.replica.add_member(self.endpoint.now_ns());
         }
         self.follow_peers();
-        self.clients.iter().for_each(|clients| clients.follow(&self.listed, self.replica.places()));
+        self.clients
+            .iter()
+            .for_each(|clients| clients.follow(self.endpoint.members(), self.replica.places()));
         let moved = members.iter().enumerate().filter(|(member, now)| before.get(*member) != Some(now));
-        Ok(moved.map(|(member, now)| format!("replica {member} is at {now}")).collect())
+        let describe = |(member, now): (usize, &SocketAddr)| match now.ip().is_unspecified() {
+            true => format!("replica {member} has no address of its own in DNS"),
+            false => format!("replica {member} is at {now}"),
+        };
+        Ok(moved.map(describe).collect())
     }
 
     fn follow_peers(&mut self) {
@@ -78,7 +104,7 @@ impl<M: StateMachine> Driver<M> {
 
     /// Clients in this process with this group, or a clone of it, follow the members.
     pub fn guide(&mut self, clients: crate::client::session::Group) {
-        clients.follow(&self.listed, self.replica.places());
+        clients.follow(self.endpoint.members(), self.replica.places());
         self.clients.push(clients);
     }
 }

@@ -65,9 +65,9 @@ impl<M: StateMachine> Driver<M> {
                 Wish::Place(ChangePlace { nonce, member, to: Some(to), only_tries }) => {
                     // Who asked on the host that the member has left hears that it is done.
                     let is_done = self.replica.places().get(member).is_some_and(|place| place.address == to)
-                        && self.endpoint.members().get(member.index()) == Some(&to)
+                        && self.advertised.get(member.index()) == Some(&to)
                         && !self.replica.places().removed().contains(member);
-                    let may = may.and_then(|()| check_place(self.endpoint.members(), member, to));
+                    let may = may.and_then(|()| check_place(&self.advertised, member, to));
                     (
                         nonce,
                         if is_done {
@@ -105,7 +105,7 @@ impl<M: StateMachine> Driver<M> {
     /// Takes the next step to remove a member for good.
     pub fn remove_member(&mut self, member: ReplicaId, dry_run: bool) -> VoteChange {
         self.count_acks();
-        let address = self.endpoint.members().get(member.index()).copied();
+        let address = self.advertised.get(member.index()).copied();
         self.replica.remove_member(self.endpoint.now_ns(), member, address, dry_run)
     }
 
@@ -119,12 +119,12 @@ impl<M: StateMachine> Driver<M> {
         let (replica, mut answer) = (&self.replica, Vec::new());
         let (from, applied, voters) =
             (replica.config().me, replica.applied().0, replica.electorate().voters());
-        Roster { nonce, from, applied, voters, packed: &Roster::pack(self.endpoint.members()) }
-            .encode(&mut answer);
+        Roster { nonce, from, applied, voters, packed: &Roster::pack(&self.advertised) }.encode(&mut answer);
         Ok(self.endpoint.send_message(to, &answer)?)
     }
 
     fn is_beside_a_member(&self, by: SocketAddr) -> bool {
-        by.ip().is_loopback() || self.endpoint.members().iter().any(|member| member.ip() == by.ip())
+        let mut members = self.advertised.iter().chain(self.endpoint.members());
+        by.ip().is_loopback() || !by.ip().is_unspecified() && members.any(|member| member.ip() == by.ip())
     }
 }

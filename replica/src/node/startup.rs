@@ -1,0 +1,220 @@
+//! What a member waits for before it can start: host names and, if its directory is empty, the other members.
+
+use std::io::ErrorKind;
+use std::net::{SocketAddr, UdpSocket};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Instant;
+
+use electrode::types::ReplicaId;
+
+use super::census::Census;
+use super::key_source::KeySource;
+use super::names::{Names, TRY_AGAIN};
+use super::opening::OpenError;
+use crate::client::session;
+use crate::config::group::Group;
+use crate::config::{ConfigError, Durability, hosts};
+use crate::storage::{STATE_FILE, StorageError};
+
+/// How a member treats its data directory. Pass it to [`Builder::start_mode`](crate::Builder::start_mode).
+#[derive(Copy, Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum StartMode {
+    /// The directory must hold the member's state.
+    Restart,
+    /// The member helps to form a new group.
+    Bootstrap,
+    /// The group exists, and the member recovers its state before it votes.
+    Replace,
+}
+
+/// Prepares the start of a member whose address and disk an orchestrator manages.
+///
+/// # Examples
+///
+/// The same code serves the first start, a restart, and a start after the disk was lost:
+///
+/// ```no_run
+/// use electrode_replica::{App, Node, OpenError, Startup};
+///
+/// fn start<A: App>(id: u8) -> Result<Node<A>, OpenError> {
+///     let startup = Startup::new("cluster.toml", id)?.data_dir("/data").join(true);
+///     let (group, mode) = startup.wait(|reason| {
+///         eprintln!("{reason}");
+///         true
+///     })?;
+///     Node::builder(group, id).data_dir("/data").start_mode(mode).start()
+/// }
+/// ```
+#[doc(alias = "Kubernetes", alias = "discovery")]
+#[derive(Debug)]
+pub struct Startup {
+    path: PathBuf,
+    text: Vec<u8>,
+    unresolved: Group,
+    id: u8,
+    data_dir: Option<PathBuf>,
+    durability: Option<Durability>,
+    joins: bool,
+    /// With the bound address and the configuration hash that it is valid for.
+    census: Option<((SocketAddr, u64), Census)>,
+}
+
+enum Attempt {
+    Ready(Box<Group>, StartMode),
+    Waiting(String),
+}
+
+impl Startup {
+    /// Reads the cluster.toml of member `id`, without resolving host names.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file is unreadable or invalid, or does not list the member.
+    pub fn new(config_file: impl Into<PathBuf>, id: u8) -> Result<Self, OpenError> {
+        let path = config_file.into();
+        let text = Group::read(&path)?;
+        let unresolved = Group::parse_file(&path, &text, &mut hosts::nobody)?;
+        if usize::from(id) >= unresolved.replicas.len() {
+            return Err(OpenError::NoSuchMember { id, members: unresolved.replicas.len() });
+        }
+        Ok(Self { path, text, unresolved, id, data_dir: None, durability: None, joins: false, census: None })
+    }
+
+    /// The settings in the file. Members with host names have no address yet.
+    pub fn settings(&self) -> &Group {
+        &self.unresolved
+    }
+
+    /// Sets the member's data directory, which is only read.
+    #[must_use]
+    pub fn data_dir(self, dir: impl Into<PathBuf>) -> Self {
+        Self { data_dir: Some(dir.into()), ..self }
+    }
+
+    /// Overrides the file's durability.
+    #[must_use]
+    pub fn durability(self, durability: Durability) -> Self {
+        Self { durability: Some(durability), ..self }
+    }
+
+    /// Lets the other members decide what an empty data directory means. Otherwise the mode is always [`StartMode::Restart`].
+    ///
+    /// The member is a replacement if any other has state, so its former directory must never be used again. It bootstraps
+    /// only if all listed members report that they have none, and cluster.toml does not set `auto_bootstrap = false`.
+    #[must_use]
+    pub fn join(self, joins: bool) -> Self {
+        Self { joins, ..self }
+    }
+
+    /// Blocks until the member can start. About once per second, it passes the obstacle to `keep_waiting` and rereads the file.
+    ///
+    /// The member's own host name must resolve to an address of this host, unless it has a listen address. A member that has state
+    /// or [joins](Self::join) does not wait for the other names; its node finds them later.
+    ///
+    /// # Errors
+    ///
+    /// [`OpenError::Cancelled`] if `keep_waiting` returns false. Other errors concern the files, the directory or the address.
+    pub fn wait(
+        mut self,
+        mut keep_waiting: impl FnMut(&str) -> bool,
+    ) -> Result<(Group, StartMode), OpenError> {
+        if self.joins && self.data_dir.is_none() {
+            return Err(OpenError::NoDirectory(self.durability.unwrap_or(self.unresolved.durability)));
+        }
+        loop {
+            let retry_at = Instant::now() + TRY_AGAIN;
+            match self.attempt()? {
+                Attempt::Ready(group, mode) => return Ok((*group, mode)),
+                Attempt::Waiting(reason) if !keep_waiting(&reason) => return Err(OpenError::Cancelled),
+                Attempt::Waiting(_) => {}
+            }
+            std::thread::sleep(retry_at.saturating_duration_since(Instant::now()));
+            match Self::new(&self.path, self.id) {
+                Ok(new) => (self.text, self.unresolved) = (new.text, new.unresolved),
+                // The process may have dropped the privileges with which it first read the file.
+                Err(OpenError::Config(ConfigError::Read { .. })) => {}
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    fn has_state(&self) -> Result<bool, StorageError> {
+        let Some(file) = self.data_dir.as_ref().map(|dir| dir.join(STATE_FILE)) else { return Ok(false) };
+        file.try_exists().map_err(StorageError::io("looking for", file))
+    }
+
+    fn attempt(&mut self) -> Result<Attempt, OpenError> {
+        let (me, has_state) = (usize::from(self.id), self.has_state());
+        let names = Names::resolve(&self.unresolved, self.data_dir.as_deref());
+        let own_host = self.unresolved.host_names.addresses.get(&me).map(|name| hosts::split(name).0);
+        let needs_all = !self.joins && !matches!(has_state, Ok(true));
+        let mut look_up = |host: &str| match names.look_up_for(&self.unresolved, me, host) {
+            Err(_) if !needs_all && Some(host) != own_host => hosts::nobody(host),
+            found => found,
+        };
+        let mut group = match Group::parse_file(&self.path, &self.text, &mut look_up) {
+            Err(error @ ConfigError::UnknownHost { .. }) => {
+                return Ok(Attempt::Waiting(format!("{error} This replica waits until the name resolves")));
+            }
+            parsed => parsed?,
+        };
+        group.durability = self.durability.unwrap_or(group.durability);
+        if own_host.is_some() && group.listen_address(self.id).is_none() && !is_local(group.replicas[me]) {
+            return Ok(Attempt::Waiting(format!(
+                "{} is not an address of this host. This replica waits until the name is updated. Check its ID; \
+                 behind NAT, set listen_address",
+                group.place(me)
+            )));
+        }
+        if !self.joins || has_state? {
+            return Ok(Attempt::Ready(group.into(), StartMode::Restart));
+        }
+        self.take_census(group)
+    }
+
+    fn take_census(&mut self, group: Group) -> Result<Attempt, OpenError> {
+        let peers = session::Group::new(&group);
+        if let Some(file) = group.key_file.clone() {
+            KeySource::new(file, Arc::default())
+                .with_clients(peers.clone())
+                .read_for(group.client_key_file.is_some())?;
+        }
+        let failed = OpenError::listen(&group, self.id);
+        let key @ (address, _) = (group.bind_address(self.id).map_err(failed)?, group.wire_hash());
+        let mut census = match self.census.take().filter(|(valid_for, _)| *valid_for == key) {
+            Some((_, census)) => census,
+            None => match UdpSocket::bind(address) {
+                // An IPv6 address cannot be bound during duplicate address detection.
+                Err(error) if address.is_ipv6() && error.kind() == ErrorKind::AddrNotAvailable => {
+                    return Ok(Attempt::Waiting(failed(error).to_string()));
+                }
+                socket => Census::new(socket.map_err(failed)?, ReplicaId(self.id)),
+            },
+        };
+        let deadline = Instant::now() + TRY_AGAIN;
+        if let Some(mode) = census.run(&peers, group.auto_bootstrap, deadline).map_err(failed)? {
+            return Ok(Attempt::Ready(group.into(), mode));
+        }
+        let describe = |member: ReplicaId| format!("replica {member} at {}", group.place(member.index()));
+        let missing: Vec<_> = census.missing(&peers).iter().map(describe).collect();
+        self.census = Some((key, census));
+        Ok(Attempt::Waiting(match missing.is_empty() {
+            true => "no member has any state, and cluster.toml sets auto_bootstrap = false. Check the volumes, or \
+                     remove that setting to form a new, empty group"
+                .into(),
+            false => format!(
+                "the data directory is empty, and the group may have run before. Waiting for {}, with the same \
+                 cluster.toml and keys",
+                missing.join(", ")
+            ),
+        }))
+    }
+}
+
+fn is_local(mut address: SocketAddr) -> bool {
+    address.set_port(0);
+    let is_foreign = UdpSocket::bind(address).is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable);
+    !address.ip().is_unspecified() && !is_foreign
+}
