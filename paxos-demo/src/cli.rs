@@ -21,6 +21,7 @@ pub(crate) mod reach;
 mod recover;
 mod reload;
 mod replica;
+mod replica_id;
 mod rescue;
 mod restore;
 pub mod serve;
@@ -87,6 +88,7 @@ enum Program {
 /// Parses the arguments of this process, runs the subcommand and returns the exit code.
 pub fn main() -> u8 {
     let program = Program::command().mut_subcommand("member", member::LaterRequest::augment_subcommands);
+    let program = program.mut_subcommand("replica", |command| command.arg(replica::join_flag()));
     #[cfg(not(electrode_server))]
     let program = program.mut_subcommands(testbed::augment);
     let matches = program.mut_subcommand("key", key::augment).get_matches();
@@ -100,6 +102,11 @@ pub fn main() -> u8 {
         && let Ok(request) = member::LaterRequest::from_arg_matches(member)
     {
         return commands::exit_code(request.run(member).map(|()| EXIT_DONE), None);
+    }
+    if let Some(replica) = matches.subcommand_matches("replica") {
+        let args = ReplicaArgs::from_arg_matches(replica).unwrap_or_else(|error| error.exit());
+        let result = serve::run(&args, replica.get_flag("join"));
+        return commands::exit_code(result.map(|()| EXIT_DONE), Some(args.log));
     }
     match Program::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()) {
         #[cfg(not(electrode_server))]

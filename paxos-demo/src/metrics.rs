@@ -3,7 +3,7 @@
 //! | path | |
 //! |---|---|
 //! | `/metrics` | numbers in OpenMetrics text ([`text`]) |
-//! | `/live` | 200 while the replica's loop turns |
+//! | `/live` | 200 while the replica starts or its loop turns |
 //! | `/ready` | 200 while it has a place in a group that works |
 //! | `/safe-to-stop` | 200 if the group can do without it now; otherwise why not |
 //!
@@ -36,7 +36,8 @@ use hyper::header::CONTENT_TYPE;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use tokio::sync::{Mutex, Semaphore};
+use rustix::thread::{CapabilitySet, CapabilitySets, set_capabilities};
+use tokio::sync::{Mutex, Semaphore, watch};
 
 use crate::store::session::Group;
 use electrode_replica::node::vitals::Monitor;
@@ -67,13 +68,33 @@ pub fn serve(
 
 /// Serves the probes of any node on `listener` until the process ends.
 pub fn serve_probes(listener: TcpListener, probes: Probes) -> io::Result<SocketAddr> {
+    serve_phases(listener, watch::channel(Phase::Running(probes)).1)
+}
+
+/// What there is to probe.
+#[derive(Clone)]
+pub(crate) enum Phase {
+    /// There is no node yet, for this reason.
+    Starting(String),
+    Running(Probes),
+}
+
+/// Like [`serve_probes`], for a node that may not have started yet.
+pub(crate) fn serve_phases(listener: TcpListener, phase: watch::Receiver<Phase>) -> io::Result<SocketAddr> {
     let address = listener.local_addr()?;
     listener.set_nonblocking(true)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     std::thread::Builder::new().name("metrics".into()).spawn(move || {
+        // The process may still hold capabilities for its endpoint.
+        let none = CapabilitySet::empty();
+        if let Err(error) =
+            set_capabilities(None, CapabilitySets { effective: none, permitted: none, inheritable: none })
+        {
+            tracing::warn!("the metrics thread cannot drop its capabilities: {error}");
+        }
         runtime.block_on(async {
             match tokio::net::TcpListener::from_std(listener) {
-                Ok(listener) => accept(listener, probes).await,
+                Ok(listener) => accept(listener, phase).await,
                 Err(error) => tracing::error!("no metrics: {error}"),
             }
         });
@@ -81,7 +102,7 @@ pub fn serve_probes(listener: TcpListener, probes: Probes) -> io::Result<SocketA
     Ok(address)
 }
 
-async fn accept(listener: tokio::net::TcpListener, probes: Probes) {
+async fn accept(listener: tokio::net::TcpListener, phase: watch::Receiver<Phase>) {
     let checking = Arc::new(Mutex::new(()));
     let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     loop {
@@ -90,9 +111,9 @@ async fn accept(listener: tokio::net::TcpListener, probes: Probes) {
             tokio::time::sleep(ACCEPT_PAUSE).await;
             continue;
         };
-        let (probes, checking) = (probes.clone(), Arc::clone(&checking));
+        let (phase, checking) = (phase.clone(), Arc::clone(&checking));
         tokio::spawn(async move {
-            let answer = service_fn(|request| answer(request, probes.clone(), Arc::clone(&checking)));
+            let answer = service_fn(|request| answer(request, phase.borrow().clone(), Arc::clone(&checking)));
             let connection = hyper::server::conn::http1::Builder::new()
                 .timer(TokioTimer::new())
                 .header_read_timeout(QUESTION)
@@ -106,23 +127,30 @@ async fn accept(listener: tokio::net::TcpListener, probes: Probes) {
 
 async fn answer(
     request: Request<Incoming>,
-    probes: Probes,
+    phase: Phase,
     checking: Arc<Mutex<()>>,
 ) -> Result<Response<Full<Bytes>>, Infallible> {
     // One safe-to-stop check runs at a time, and the others wait without a thread.
     let turn = if request.uri().path() == "/safe-to-stop" { Some(checking.lock_owned().await) } else { None };
     let response = tokio::task::spawn_blocking(move || {
         let _turn = turn;
-        probe(request.method(), request.uri().path(), &probes)
+        probe(request.method(), request.uri().path(), &phase)
     });
     Ok(response.await.unwrap_or_else(|_| say(StatusCode::INTERNAL_SERVER_ERROR, "cannot build the response")))
 }
 
-fn probe(method: &Method, path: &str, probes: &Probes) -> Response<Full<Bytes>> {
+fn probe(method: &Method, path: &str, phase: &Phase) -> Response<Full<Bytes>> {
     if !matches!(*method, Method::GET | Method::HEAD) {
         return say(StatusCode::METHOD_NOT_ALLOWED, "only GET is supported");
     }
     let unavailable = |reason: &dyn ToString| say(StatusCode::SERVICE_UNAVAILABLE, &reason.to_string());
+    let not_found = || say(StatusCode::NOT_FOUND, "not found: use /metrics, /live, /ready or /safe-to-stop");
+    let probes = match (phase, path) {
+        (Phase::Running(probes), _) => probes,
+        (Phase::Starting(_), "/live") => return say(StatusCode::OK, "starting"),
+        (Phase::Starting(reason), "/ready" | "/safe-to-stop" | "/metrics") => return unavailable(reason),
+        (Phase::Starting(_), _) => return not_found(),
+    };
     match path {
         "/live" | "/ready" => match probes.health(TURN) {
             Health::Ready(_) | Health::NotReady(_) if path == "/live" => say(StatusCode::OK, "running"),
@@ -139,7 +167,7 @@ fn probe(method: &Method, path: &str, probes: &Probes) -> Response<Full<Bytes>> 
             response.headers_mut().insert(CONTENT_TYPE, text::CONTENT_TYPE);
             response
         }
-        _ => say(StatusCode::NOT_FOUND, "not found: use /metrics, /live, /ready or /safe-to-stop"),
+        _ => not_found(),
     }
 }
 

@@ -11,8 +11,8 @@ use electrode::Interface;
 use electrode::config::EndpointConfig;
 use electrode::probe::probe;
 use electrode::types::ReplicaId;
-use electrode_replica::node::config::{ClusterConfig, ConfigError};
 use electrode_replica::node::key_file::{KeyFile, KeyFileError};
+use electrode_replica::{ConfigError, Group};
 
 use super::privileges::name_of;
 use super::proof::runs_replica;
@@ -59,7 +59,7 @@ pub enum CheckError {
 
 /// Says what a replica would find here; an error if none could start.
 pub(super) fn check(args: &CheckArgs) -> Result<(), CheckError> {
-    let config = ClusterConfig::load(&args.config)?;
+    let config = Group::load_partial(&args.config)?;
     let members = config.replicas.len();
     println!(
         "{}: group {}, {members} replica{}, durability {}",
@@ -68,14 +68,23 @@ pub(super) fn check(args: &CheckArgs) -> Result<(), CheckError> {
         if members == 1 { "" } else { "s" },
         config.durability
     );
-    let find = |id| match Interface::carrying(&EndpointConfig::new(config.replicas.clone(), ReplicaId(id))) {
+    let bound = |id: usize| config.bind_address(id as u8).unwrap_or(config.replicas[id]);
+    let endpoint = |id: u8| {
+        let mut endpoint = EndpointConfig::new(config.replicas.clone(), ReplicaId(id));
+        endpoint.members[usize::from(id)] = bound(id.into());
+        endpoint
+    };
+    let find = |id| match Interface::carrying(&endpoint(id)) {
         Ok(interface) => Ok(Some(interface)),
         Err(electrode::Error::Interface { .. }) => Ok(None),
         Err(error) => Err(error),
     };
     let here = (0..members as u8).map(find).collect::<Result<Vec<_>, _>>()?;
     for (id, interface) in here.iter().enumerate() {
-        let address = config.place(id);
+        let address = match config.listen_address(id as u8) {
+            Some(listen) => format!("{}, listening on {listen}", config.place(id)),
+            None => config.place(id),
+        };
         match interface {
             Some(Interface { name, mtu, up, .. }) => {
                 let down = if *up { "" } else { ", which is down" };
@@ -87,7 +96,9 @@ pub(super) fn check(args: &CheckArgs) -> Result<(), CheckError> {
     let own: Vec<(usize, &Interface)> =
         here.iter().enumerate().filter_map(|(id, interface)| Some((id, interface.as_ref()?))).collect();
     if let Some((_, interface)) = own.first() {
-        println!("{}", backend(own.len(), interface));
+        // Members behind NAT can have the same listen address on different hosts.
+        let direct = own.iter().filter(|(id, _)| config.listen_address(*id as u8).is_none());
+        println!("{}", backend(direct.count(), interface));
     }
     if let Some(path) = &config.key_file {
         println!("{}", keys(path)?);
@@ -103,7 +114,7 @@ pub(super) fn check(args: &CheckArgs) -> Result<(), CheckError> {
     let (mut able, mut obstacles) = (Vec::new(), Vec::new());
     let is_elsewhere = here.iter().any(Option::is_none);
     for (id, _) in own {
-        let address = config.replicas[id];
+        let address = bound(id);
         let obstacle = if is_elsewhere && address.ip().is_loopback() {
             Some(format!("{address} is reachable only from this host, but other members are remote"))
         } else {
@@ -143,8 +154,9 @@ fn backend(members_here: usize, interface: &Interface) -> String {
 /// Who may read the key file, and what it holds.
 fn keys(path: &Path) -> Result<String, KeyFileError> {
     let ids = KeyFile::load(path)?.ids();
-    let owner = std::fs::metadata(path).map_or_else(|_| "its owner".into(), |about| name_of(about.uid()));
-    if let Some(about) = std::fs::metadata(path).ok().filter(|about| about.mode() & 0o040 != 0) {
+    let metadata = std::fs::metadata(path).ok();
+    let owner = metadata.as_ref().map_or_else(|| "its owner".into(), |about| name_of(about.uid()));
+    if let Some(about) = metadata.filter(|about| about.mode() & 0o040 != 0) {
         return Ok(format!(
             "key file {}: {ids}; {owner} and group {} can read it",
             path.display(),

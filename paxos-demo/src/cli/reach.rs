@@ -1,14 +1,17 @@
 //! From which network a command talks to a group, and where it finds the members.
 
+use std::net::UdpSocket;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use electrode::fabric::FabricError;
 
 use crate::cli::network::{View, view};
-use electrode_replica::Membership;
+use crate::store::session;
 use electrode_replica::client::membership::Member;
 use electrode_replica::node::config::ClusterConfig;
+use electrode_replica::node::status_client::{ANSWER_TIMEOUT, StatusClient};
+use electrode_replica::{Group, Membership};
 
 /// Replicas of the first release never say where the others are.
 const PATIENCE: Duration = Duration::from_millis(200);
@@ -73,4 +76,27 @@ pub(super) fn with_members(config: &ClusterConfig) -> (ClusterConfig, Vec<Member
         config.set_address(id, member.address);
     }
     (config, members)
+}
+
+/// Gives the members that run on this host behind NAT their listen addresses from `file`, for commands that look for their processes.
+pub(super) fn with_listen_addresses(mut config: ClusterConfig, file: &Group) -> ClusterConfig {
+    let (mut candidates, mut local) = (config.clone(), Vec::new());
+    for id in (0..file.replicas.len() as u8).filter(|id| file.listen_address(*id).is_some()) {
+        if let Ok(address) = file.bind_address(id)
+            && UdpSocket::bind((address.ip(), 0)).is_ok()
+        {
+            candidates.set_address(id.into(), address);
+            local.push(usize::from(id));
+        }
+    }
+    // Members on different hosts can have the same listen address, so only the one that responds there counts.
+    if !local.is_empty()
+        && let Ok(group) = session::Group::with_key_of(&candidates)
+        && let Ok(statuses) = StatusClient::open(group).and_then(|client| client.statuses(ANSWER_TIMEOUT))
+    {
+        for id in local.into_iter().filter(|id| statuses[*id].is_some()) {
+            config.set_address(id, candidates.replicas[id]);
+        }
+    }
+    config
 }

@@ -13,7 +13,6 @@ use super::serve::ServeError;
 use super::{EXIT_DONE, EXIT_FAILED, StopError, reach};
 use crate::store::client::Client;
 use crate::store::session::Group;
-use electrode_replica::node::config::ClusterConfig;
 use electrode_replica::node::process::{Node, Reloads};
 use electrode_replica::node::status_client::ANSWER_TIMEOUT;
 
@@ -62,9 +61,9 @@ pub enum ReloadError {
 
 /// Returns the exit code once each has said what it did.
 pub(super) fn reload(args: &ReloadArgs) -> Result<u8, CommandError> {
-    let config = ClusterConfig::load(&args.config)?;
+    let config = electrode_replica::Group::load_partial(&args.config)?;
     reach::enter(args.netns.as_deref(), &args.config, &config)?;
-    let config = reach::as_it_is(&config);
+    let config = reach::with_listen_addresses(reach::as_it_is(&config), &config);
     let members = config.replicas.len();
     if let Some(id) = args.id.filter(|id| usize::from(*id) >= members) {
         return Err(ServeError::NoSuchReplica { id, config: args.config.clone(), members }.into());

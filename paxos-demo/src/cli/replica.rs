@@ -11,6 +11,19 @@ use crate::redis::wire::ARGUMENT_BYTES_MAX;
 use crate::redis::{CONNECTIONS_MAX, INPUT_BYTES_MAX};
 use electrode_replica::node::config::Durability;
 
+/// `--join`, which [`ReplicaArgs`] cannot gain because it is exhaustive and released.
+pub(super) fn join_flag() -> clap::Arg {
+    clap::Arg::new("join")
+        .long("join")
+        .action(clap::ArgAction::SetTrue)
+        .requires("data_dir")
+        .conflicts_with_all(["bootstrap", "replace", "without_missing"])
+        .help(
+            "If the data directory is empty, ask the other replicas: recover from them if any has state, and bootstrap \
+             only if all report that they have none. Meant for a command line that a supervisor repeats",
+        )
+}
+
 /// Options of `replica`.
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("redis").multiple(true).args(["resp", "resp_tls", "resp_unix"])))]
@@ -18,8 +31,8 @@ pub struct ReplicaArgs {
     /// The group's cluster.toml.
     #[arg(long, value_name = "FILE", default_value = "cluster.toml")]
     pub config: PathBuf,
-    /// Index of this replica in cluster.toml.
-    #[arg(long)]
+    /// Index of this replica in cluster.toml, or `hostname` for the number that ends the host name (2 for db-2.example).
+    #[arg(long, env = "ELECTRODE_ID", value_parser = super::replica_id::parse)]
     pub id: u8,
     /// Network backend.
     #[arg(long, value_enum, default_value_t)]

@@ -6,13 +6,16 @@ use std::path::{Path, PathBuf, absolute};
 use std::sync::Arc;
 
 use electrode::config::{EndpointConfig, TcMechanism};
-use electrode_replica::{Group, OpenError, RawNode, Stopped};
+use electrode_replica::{Group, OpenError, RawNode, StartMode, Startup, Stopped};
+use socket2::{Domain, Socket, Type};
+use tokio::sync::watch;
 
 use super::sweeper::Sweeper;
 use crate::cli::privileges::{self, PrivilegeError};
 use crate::cli::{ReplicaArgs, TcChoice};
 use crate::cli::{log, signals};
 use crate::driver::DriverError;
+use crate::metrics::{Phase, serve_phases};
 use crate::redis::Server;
 use crate::redis::certificate::{Certificate, CertificateError};
 use crate::redis::doors::{Doors, Limits, UnixDoor};
@@ -137,35 +140,19 @@ pub enum ServeError {
 
 /// Runs a replica until SIGTERM, and then until the group can do without it; or until SIGINT.
 pub fn run_replica(args: &ReplicaArgs) -> Result<(), ServeError> {
+    run(args, false)
+}
+
+pub(super) fn run(args: &ReplicaArgs, joins: bool) -> Result<(), ServeError> {
+    let exit_on_signal = signals::ExitOnSignal::arm().map_err(io_error("signal handler"))?;
+    let signals = signals::catch().map_err(io_error("signal handler"))?;
     log::begin(args.log);
-    let mut config =
-        Group::load_when_resolved(&args.config, args.data_dir.as_deref(), |waits| tracing::warn!("{waits}"))?;
-    config.durability = args.durability.unwrap_or(config.durability);
-    let members = config.replicas.len();
-    if usize::from(args.id) >= members {
-        return Err(ServeError::NoSuchReplica { id: args.id, config: args.config.clone(), members });
-    }
-    let mut addresses = [args.resp, args.resp_tls].into_iter().flatten();
-    if let Some(addr) = addresses.find(|addr| args.resp_passwords.is_none() && !addr.ip().is_loopback()) {
-        if config.protected {
-            return Err(ServeError::Open(addr));
-        }
-        tracing::warn!("Redis clients on other hosts need no password: use --resp-passwords to require one");
-    }
-    if args.resp_passwords.is_some() && config.client_key_file.is_none() {
-        let own = config.replicas[usize::from(args.id)];
-        if config.protected || !own.ip().is_loopback() {
-            return Err(ServeError::OpenOverUdp(own));
-        }
-        tracing::warn!("{}", ServeError::OpenOverUdp(own));
-    }
+    let startup = Startup::new(&args.config, args.id).map_err(|error| refused(error, args))?.join(joins);
+    check_access(args, startup.settings())?;
     // The first touch of a huge page holds commits up for milliseconds. A kernel that cannot turn them off has none.
     let _ = rustix::thread::disable_transparent_huge_pages(true);
-    let signals = signals::catch().map_err(io_error("signal handler"))?;
-    log::set_level(config.log_level);
     // A socket stays in the namespace in which it was opened: Redis clients are outside.
-    let listen = |addr| TcpListener::bind(addr).map_err(|source| ServeError::Listen { addr, source });
-    let (resp, resp_tls) = (args.resp.map(listen).transpose()?, args.resp_tls.map(listen).transpose()?);
+    let (resp, resp_tls) = (args.resp.map(reserve).transpose()?, args.resp_tls.map(reserve).transpose()?);
     let metrics = args
         .metrics
         .map(|addr| TcpListener::bind(addr).map_err(|source| ServeError::ListenForMetrics { addr, source }))
@@ -180,14 +167,23 @@ pub fn run_replica(args: &ReplicaArgs) -> Result<(), ServeError> {
     let certificate = args.resp_cert.as_deref().zip(args.resp_key.as_deref());
     let certificate =
         certificate.map(|(certificate, key)| Certificate::load(certificate, key)).transpose()?;
+    let phase = watch::Sender::new(Phase::Starting("resolving the members' addresses".into()));
+    if let Some(listener) = metrics {
+        serve_phases(listener, phase.subscribe()).map_err(io_error("serving metrics"))?;
+    }
+    let (config, mode) = wait_to_start(args, startup, &phase).map_err(|error| refused(error, args))?;
+    // From here on the process changes files, so signals wait for the node.
+    drop(exit_on_signal);
+    check_access(args, &config)?.iter().for_each(|warning| tracing::warn!("{warning}"));
+    log::set_level(config.log_level);
+    let (resp, resp_tls) =
+        (resp.map(|listen| listen()).transpose()?, resp_tls.map(|listen| listen()).transpose()?);
     let unix = args.resp_unix.as_deref().filter(|path| !awaits_data_dir(path, args.data_dir.as_deref()));
     let unix = unix.map(listen_at).transpose()?;
     let _sweeper = Sweeper::start().map_err(io_error("starting a thread"))?;
     let is_volatile = config.durability == Durability::Memory;
-    let node = start_node(args, config).map_err(|error| refused(error, args.data_dir.as_deref()))?;
-    if let Some(listener) = metrics {
-        crate::metrics::serve_probes(listener, node.probes().clone()).map_err(io_error("serving metrics"))?;
-    }
+    let node = start_node(args, config, mode).map_err(|error| refused(error, args))?;
+    phase.send_replace(Phase::Running(node.probes().clone()));
     let unix = match (unix, &args.resp_unix) {
         (None, Some(path)) => Some(listen_at(path)?),
         (unix, _) => unix,
@@ -223,10 +219,65 @@ pub fn run_replica(args: &ReplicaArgs) -> Result<(), ServeError> {
     }
 }
 
-fn start_node(args: &ReplicaArgs, config: Group) -> Result<RawNode, OpenError> {
+/// Refuses settings that let clients bypass authentication, and returns warnings about those that are tolerated.
+fn check_access(args: &ReplicaArgs, config: &Group) -> Result<Option<String>, ServeError> {
+    let mut addresses = [args.resp, args.resp_tls].into_iter().flatten();
+    if let Some(addr) = addresses.find(|addr| args.resp_passwords.is_none() && !addr.ip().is_loopback()) {
+        if config.protected {
+            return Err(ServeError::Open(addr));
+        }
+        return Ok(Some(
+            "Redis clients on other hosts need no password: use --resp-passwords to require one".into(),
+        ));
+    }
+    let (own, listen) = (config.replicas[usize::from(args.id)], config.listen_address(args.id));
+    if args.resp_passwords.is_some() && config.client_key_file.is_none() && !own.ip().is_unspecified() {
+        if config.protected || [own, listen.unwrap_or(own)].iter().any(|addr| !addr.ip().is_loopback()) {
+            return Err(ServeError::OpenOverUdp(own));
+        }
+        return Ok(Some(ServeError::OpenOverUdp(own).to_string()));
+    }
+    Ok(None)
+}
+
+/// Binds a Redis port now, and listens when the result is called. Until then, clients are refused and can try another replica.
+fn reserve(addr: SocketAddr) -> Result<impl FnOnce() -> Result<TcpListener, ServeError>, ServeError> {
+    let failed = move |source| ServeError::Listen { addr, source };
+    let socket = Socket::new(Domain::for_address(addr), Type::STREAM, None).map_err(failed)?;
+    socket.set_reuse_address(true).and_then(|()| socket.bind(&addr.into())).map_err(failed)?;
+    Ok(move || socket.listen(libc::SOMAXCONN).map(|()| socket.into()).map_err(failed))
+}
+
+/// Waits for host names and peers, and reports each obstacle in the log and to probes.
+fn wait_to_start(
+    args: &ReplicaArgs,
+    startup: Startup,
+    phase: &watch::Sender<Phase>,
+) -> Result<(Group, StartMode), OpenError> {
+    let startup = args.data_dir.iter().fold(startup, Startup::data_dir);
+    let (config, mode) = args.durability.into_iter().fold(startup, Startup::durability).wait(|reason| {
+        let before = phase.send_replace(Phase::Starting(reason.into()));
+        if !matches!(before, Phase::Starting(before) if before == reason) {
+            tracing::warn!("{reason}");
+        }
+        true
+    })?;
+    match mode {
+        StartMode::Bootstrap => tracing::info!("no member has any state: forming a new group"),
+        StartMode::Replace => tracing::warn!(
+            "the data directory is empty, but the group has run: recovering from the other replicas"
+        ),
+        _ => {}
+    }
+    phase.send_replace(Phase::Starting("opening the data directory".into()));
+    Ok((config, mode))
+}
+
+fn start_node(args: &ReplicaArgs, config: Group, mode: StartMode) -> Result<RawNode, OpenError> {
     let passwords = args.resp_passwords.clone();
     let mut builder = crate::store::node_builder(config, args.id)
         .answers_again(true)
+        .start_mode(mode)
         .bootstrap(args.bootstrap)
         .replaces_lost(args.replace)
         .without_missing(args.without_missing)
@@ -280,11 +331,15 @@ fn endpoint_choices(args: &ReplicaArgs) -> impl FnOnce(&mut EndpointConfig) + Se
 }
 
 /// The same in the words of the command line, with its flags.
-fn refused(error: OpenError, dir: Option<&Path>) -> ServeError {
+fn refused(error: OpenError, args: &ReplicaArgs) -> ServeError {
     match error {
+        OpenError::Config(error) => error.into(),
+        OpenError::NoSuchMember { id, members } => {
+            ServeError::NoSuchReplica { id, config: args.config.clone(), members }
+        }
         OpenError::NoDirectory(durability) => ServeError::NoDirectory(durability),
         OpenError::KeyFile(error) => error.into(),
-        OpenError::Storage(source) => match (dir, &source) {
+        OpenError::Storage(source) => match (args.data_dir.as_deref(), &source) {
             (Some(dir), StorageError::Io { source: io, .. }) if io.kind() == ErrorKind::PermissionDenied => {
                 ServeError::Forbidden { dir: dir.to_owned(), user: privileges::current_user(), source }
             }

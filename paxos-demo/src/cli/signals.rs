@@ -2,6 +2,8 @@
 //! SIGINT or a second SIGTERM stops it at once. SIGHUP reloads its files.
 
 use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use electrode_replica::{Admin, NotSafe};
@@ -14,6 +16,26 @@ pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Earlier releases ignore this signal. SIGCONT would not do, because service managers send it with every SIGTERM.
 const CANCEL: i32 = SIGURG;
+
+/// While this exists, SIGTERM and SIGINT end the process with status 0, even during a DNS lookup. The default action would not do,
+/// because the kernel does not apply it to PID 1.
+pub(super) struct ExitOnSignal(Arc<AtomicBool>);
+
+impl ExitOnSignal {
+    pub(super) fn arm() -> io::Result<Self> {
+        let armed = Self(Arc::new(AtomicBool::new(true)));
+        for signal in [SIGTERM, SIGINT] {
+            signal_hook::flag::register_conditional_shutdown(signal, 0, Arc::clone(&armed.0))?;
+        }
+        Ok(armed)
+    }
+}
+
+impl Drop for ExitOnSignal {
+    fn drop(&mut self) {
+        self.0.store(false, Ordering::SeqCst);
+    }
+}
 
 /// Queues the signals for [`handle`].
 pub(super) fn catch() -> io::Result<Signals> {

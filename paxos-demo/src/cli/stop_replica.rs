@@ -13,7 +13,7 @@ use super::proof::Proven;
 use super::reach;
 use super::serve::ServeError;
 use crate::store::session::Group;
-use electrode_replica::node::config::{ClusterConfig, Durability};
+use electrode_replica::node::config::Durability;
 use electrode_replica::node::safe_to_stop::{StopCheck, has_quorum_without};
 use electrode_replica::node::status_client::{StatusClient, voters};
 
@@ -116,13 +116,13 @@ pub enum StopError {
 
 /// Returns once the replica's process has ended.
 pub(super) fn stop(args: &StopArgs) -> Result<(), CommandError> {
-    let config = ClusterConfig::load(&args.config)?;
+    let config = electrode_replica::Group::load_partial(&args.config)?;
     let (id, members) = (usize::from(args.id), config.replicas.len());
     if id >= members {
         return Err(ServeError::NoSuchReplica { id: args.id, config: args.config.clone(), members }.into());
     }
     reach::enter(args.netns.as_deref(), &args.config, &config)?;
-    let config = reach::as_it_is(&config);
+    let config = reach::with_listen_addresses(reach::as_it_is(&config), &config);
     let address = config.replicas[id];
     let client = StatusClient::open(Group::with_key_of(&config)?).map_err(system("open a socket"))?;
     let mut check = StopCheck::default();
