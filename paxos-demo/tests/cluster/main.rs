@@ -7,6 +7,7 @@ mod authentication;
 mod backup;
 mod capacity;
 mod care;
+mod containers;
 mod durability;
 mod failover;
 mod faults;

@@ -1,0 +1,215 @@
+//! What a pod of `deploy/kubernetes.yaml` meets.
+
+mod manifest;
+mod nat;
+mod pods;
+
+use std::process::Command;
+
+use self::pods::{Pod, Site};
+use crate::common::{privileged, program, run, signal, stderr, wait_for};
+
+const REPLACES: &str = "the group has run: recovering";
+
+/// Writes until the kernels of these pods have logged some more Prepares.
+fn assert_fast_path(pods: &[Pod<'_>]) {
+    if cfg!(feature = "ebpf") {
+        let logged = || pods.iter().map(|pod| pod.count("drop_logged") + pod.count("tx_ack")).sum::<u64>();
+        let (before, mut redis) = (logged(), pods[0].redis());
+        wait_for("the kernel to log writes", || {
+            assert!(redis.call(&["INCR", "count"]).starts_with(':'));
+            (logged() > before + 10).then_some(())
+        });
+    }
+}
+
+#[test]
+fn pid_1_answers_signals_and_probes_while_it_waits() {
+    if !privileged("pid_1_answers_signals_and_probes_while_it_waits") {
+        return;
+    }
+    let site = Site::without_capabilities();
+    site.configure(&manifest::cluster_toml().replace(":7100", ".:7100"));
+    let pod = site.start(0, 0);
+    for (records, obstacle) in [
+        (&[][..], "cannot resolve 'electrode-"),
+        (&[(0, 4), (1, 5)], "is not an address of this host"),
+        (&[(0, 0), (1, 1)], "replica 2 at electrode-2.electrode.:7100 (unresolved)"),
+    ] {
+        site.publish(records);
+        let other = site.start(1, 1);
+        for pod in [&pod, &other] {
+            pod.await_obstacle(obstacle);
+            assert!(pod.connect(manifest::port("redis")).is_none());
+            signal(pod.pid, libc::SIGHUP);
+        }
+        other.terminate();
+    }
+    assert!(!site.has_state(0) && !site.has_state(1));
+
+    // The first start is interrupted after pod 0 has bootstrapped.
+    site.publish(&[(0, 0), (1, 1), (2, 2)]);
+    let others = [1, 2].map(|id| site.start(id, id));
+    wait_for("a state file", || site.has_state(0).then_some(()));
+    drop((pod, others));
+    site.form()[2].assert_serves();
+}
+
+#[test]
+fn an_unprivileged_pod_gets_the_fast_path_and_follows_its_read_only_files() {
+    if !privileged("an_unprivileged_pod_gets_the_fast_path_and_follows_its_read_only_files") {
+        return;
+    }
+    let site = Site::new();
+    let pods = site.form();
+    assert_fast_path(&pods);
+    let (pod, process) = (&pods[0], format!("/proc/{}", pods[0].pid));
+    let status = std::fs::read_to_string(format!("{process}/status")).unwrap();
+    for line in ["Uid:\t10001", "\t1\nNSpgid", "CapPrm:\t0000000000000000"] {
+        assert!(status.contains(line), "{status}");
+    }
+    let error = std::fs::write(format!("{process}/root/etc/electrode/new"), "").unwrap_err();
+    assert_eq!(error.kind(), std::io::ErrorKind::ReadOnlyFilesystem);
+    assert!(pod.exec("check cluster.toml").contains("group 10001 can read it"));
+
+    site.write("passwords", "rotated\n");
+    assert!(run(&["key", "add", site.path("keys.toml").to_str().unwrap()]).status.success());
+    site.configure(&format!("batching = 'one'\n{}", manifest::cluster_toml()));
+    pod.exec("reload");
+    pod.await_log("batching = \"one\"");
+    let log = pod.log();
+    let keys: Vec<_> =
+        log.lines().filter_map(|line| Some(line.split_once("keys: ")?.1.contains('2'))).collect();
+    assert_eq!(keys[..2], [false, true], "{log}");
+    pod.assert_serves();
+    pods.into_iter().for_each(Pod::terminate);
+}
+
+#[test]
+fn pods_return_at_new_and_reused_addresses() {
+    if !privileged("pods_return_at_new_and_reused_addresses") {
+        return;
+    }
+    let site = Site::new();
+    drop(site.form());
+    // Pod 2 and its name are gone. Pod 0 gets its address, and pod 1 that of pod 0, before the records change.
+    let pods = [site.start(0, 2), site.start(1, 0)];
+    pods.iter().for_each(|pod| pod.await_obstacle("is not an address of this host"));
+    site.publish(&[(0, 2), (1, 0)]);
+    pods.iter().for_each(Pod::assert_serves);
+    assert_fast_path(&pods);
+
+    // Pod 2 returns at the address of pod 1, which is gone now. Pod 0 keeps running.
+    let [first, second] = pods;
+    second.terminate();
+    site.publish(&[(0, 2), (2, 0)]);
+    let pods = [first, site.start(2, 0)];
+    pods.iter().rev().for_each(Pod::assert_serves);
+    assert_fast_path(&pods);
+}
+
+#[test]
+fn a_pod_that_lost_its_disk_waits_for_the_others_and_recovers() {
+    if !privileged("a_pod_that_lost_its_disk_waits_for_the_others_and_recovers") {
+        return;
+    }
+    let site = Site::new();
+    drop(site.form());
+    site.lose_disk(0);
+    let empty = site.start(0, 0);
+    empty.await_obstacle("Waiting for replica 1");
+    assert!(!site.has_state(0));
+    let [one, _two] = [1, 2].map(|id| site.start(id, id));
+    empty.await_log(REPLACES);
+    empty.assert_serves();
+    drop(one);
+    assert_eq!(empty.redis().call(&["INCR", "votes"]), ":1");
+}
+
+#[test]
+fn a_majority_without_disks_forms_no_group_while_the_survivor_is_partitioned() {
+    if !privileged("a_majority_without_disks_forms_no_group_while_the_survivor_is_partitioned") {
+        return;
+    }
+    let site = Site::without_capabilities();
+    let [zero, one, survivor] = site.form();
+    survivor.exec("client status --wait safe");
+    drop((zero, one));
+    site.fabric.set_host_link(2, false).unwrap();
+    let empty = [0, 1].map(|id| {
+        site.lose_disk(id);
+        site.start(id, id)
+    });
+    empty.iter().for_each(|pod| pod.await_obstacle("Waiting for replica 2"));
+    assert!(!site.has_state(0) && !site.has_state(1));
+
+    site.fabric.set_host_link(2, true).unwrap();
+    for pod in &empty {
+        pod.await_log("paxos-demo recover`");
+        assert!(pod.log().contains(REPLACES) && !pod.passes("readiness"));
+    }
+    survivor.exec("recover");
+    empty.iter().for_each(Pod::assert_serves);
+}
+
+#[test]
+fn a_group_that_lost_all_disks_starts_again_only_if_that_is_allowed() {
+    if !privileged("a_group_that_lost_all_disks_starts_again_only_if_that_is_allowed") {
+        return;
+    }
+    let site = Site::without_capabilities();
+    drop(site.form());
+    site.configure(&manifest::cluster_toml().replace("auto_bootstrap = true", "auto_bootstrap = false"));
+    (0..3).for_each(|id| site.lose_disk(id));
+    let pods = [0, 1, 2].map(|id| site.start(id, id));
+    pods.iter().for_each(|pod| pod.await_obstacle("auto_bootstrap = false"));
+    assert!(!(0..3).any(|id| site.has_state(id)));
+    site.configure(&manifest::cluster_toml());
+    pods.iter().for_each(Pod::await_ready);
+    assert_eq!(pods[0].redis().call(&["GET", "key"]), "(nil)");
+}
+
+#[test]
+fn a_pod_is_added_with_the_same_command_line() {
+    if !privileged("a_pod_is_added_with_the_same_command_line") {
+        return;
+    }
+    let site = Site::without_capabilities();
+    let pods = site.form();
+    let entry = "[[replicas]]\nindex = 3\naddress = 'electrode-3.electrode:7100'\nvotes = false\n";
+    site.configure(&(manifest::cluster_toml() + entry));
+    site.publish(&[(0, 0), (1, 1), (2, 2), (3, 3)]);
+    let added = site.start(3, 3);
+    added.await_log(REPLACES);
+    pods.iter().for_each(|pod| drop(pod.exec("reload")));
+    added.assert_serves();
+    pods[0].exec("member add 3");
+
+    // As a voter, it loses its disk and its address.
+    drop(added);
+    site.lose_disk(3);
+    site.publish(&[(0, 0), (1, 1), (2, 2), (3, 4)]);
+    let added = site.start(3, 4);
+    added.assert_serves();
+    let [zero, _one, _two] = pods;
+    drop(zero);
+    assert_eq!(added.redis().call(&["INCR", "votes"]), ":1");
+}
+
+#[test]
+fn the_id_comes_from_the_environment_unless_the_flag_is_given() {
+    let dir = tempfile::tempdir().unwrap();
+    electrode_replica::Group::loopback(1).unwrap().save(&dir.path().join("cluster.toml")).unwrap();
+    for (id, flags, expected) in [
+        ("7", &[][..], "--id 7: "),
+        ("7", &["--id=8"], "--id 8: "),
+        ("seven", &[], "or `hostname`"),
+        ("7", &["--join"], "--data-dir"),
+        ("7", &["--join", "--data-dir=data", "--bootstrap"], "cannot be used with"),
+    ] {
+        let mut command = Command::new(program());
+        command.arg("replica").args(flags).env("ELECTRODE_ID", id).current_dir(dir.path());
+        let error = stderr(&command.output().unwrap());
+        assert!(error.contains(expected), "{error}");
+    }
+}

@@ -1,0 +1,99 @@
+//! Members that reach each other only through a router that translates their addresses and ports.
+
+use std::net::UdpSocket;
+
+use electrode_replica::Group;
+
+use super::manifest;
+use super::pods::Site;
+use crate::common::{privileged, wait_for};
+
+/// Host 5 is the router. Member N is advertised at 10.99.0.N:720N, but cannot reach itself there.
+fn behind_nat(has_capabilities: bool) {
+    let site = if has_capabilities { Site::new() } else { Site::without_capabilities() };
+    let shell = |host: usize, script: &str| {
+        let status = site.fabric.host(host).netns().command("sh").args(["-ec", script]).status().unwrap();
+        assert!(status.success(), "{script}");
+    };
+    // In memory, the kernel also sends the acknowledgements.
+    let mut config = manifest::cluster_toml().replace("\"disk\"", "\"memory\"");
+    let (router, mut dnat, mut snat) = (site.fabric.host(5).addr(), String::new(), String::new());
+    for id in 0..3 {
+        let (private, public, port) = (site.fabric.host(id).addr(), format!("10.99.0.{id}"), 7200 + id);
+        shell(id, &format!("ip route add 10.99.0.0/24 via {router}"));
+        dnat += &format!("ip saddr != {private} ip daddr {public} udp dport {port} dnat to {private}:7100;");
+        snat += &format!(
+            "ip saddr {private} udp sport 7100 snat to {public}:{port}; ip saddr {private} snat to {public};"
+        );
+        let listen = if id == 0 { private.to_string() } else { "0.0.0.0".into() };
+        let entry = format!("'{public}:{port}'\nlisten_address = '{listen}:7100'");
+        config = config.replace(&format!("\"electrode-{id}.electrode:7100\""), &entry);
+    }
+    shell(
+        5,
+        "cd /proc/sys/net/ipv4; echo 1 > ip_forward; for file in conf/*/send_redirects; do echo 0 > $file; done",
+    );
+    shell(
+        5,
+        &format!(
+            "nft 'table ip nat {{ chain inbound {{ type nat hook prerouting priority -100; {dnat} }}; \
+             chain outbound {{ type nat hook postrouting priority 100; {snat} }}; }}'"
+        ),
+    );
+    site.configure(&config);
+
+    let mut pods = site.form();
+    pods.iter().for_each(|pod| pod.assert_serves());
+    if has_capabilities {
+        let mut redis = pods[2].redis();
+        for verdicts in [&["clone_sent"][..], &["tx_ack"], &["pass_quorum", "drop_quorum_quiet"]] {
+            wait_for(verdicts[0], || {
+                assert!(redis.call(&["INCR", "count"]).starts_with(':'));
+                let counts = pods.iter().flat_map(|pod| verdicts.iter().map(|verdict| pod.count(verdict)));
+                (counts.sum::<u64>() > 20).then_some(())
+            });
+        }
+    }
+    for pod in &pods {
+        assert_eq!(pod.count("drop_source") + pod.count("drop_checksum"), 0);
+        assert!(has_capabilities || pod.count("tx_ack") == 0);
+    }
+    assert!(pods[1].exec("member save").contains("up to date"), "members report their advertised addresses");
+    assert!(pods[0].exec("check cluster.toml").contains("Can start here: replica 0"));
+    assert!(pods[1].exec("reload").starts_with("Replica 1: "));
+    // Replicas 1 and 2 have the same listen address and the same PID.
+    pods[1].try_exec("stop --id 2 --force").unwrap_err();
+
+    wait_for("the first leader to stop", || {
+        // The command is killed together with its container.
+        let _ = pods[0].try_exec("stop --id 0");
+        pods[0].has_exited().then_some(())
+    });
+    assert_eq!(pods[1].redis().call(&["INCR", "votes"]), ":1");
+    site.start(0, 0).assert_serves();
+}
+
+#[test]
+fn members_behind_nat_use_udp_without_capabilities() {
+    if privileged("members_behind_nat_use_udp_without_capabilities") {
+        behind_nat(false);
+    }
+}
+
+#[cfg(feature = "ebpf")]
+#[test]
+fn members_behind_nat_keep_the_fast_path() {
+    if privileged("members_behind_nat_keep_the_fast_path") {
+        behind_nat(true);
+    }
+}
+
+#[test]
+fn a_library_node_binds_its_listen_address() {
+    let [advertised, listen] = Group::loopback(2).unwrap().replicas[..] else { panic!() };
+    let mut group = Group::new(1, vec![advertised]);
+    group.set_listen_address(0, listen);
+    let node = paxos_demo::store::node_builder(group, 0).start().unwrap();
+    assert!(UdpSocket::bind(listen).is_err() && UdpSocket::bind(advertised).is_ok());
+    assert_eq!(node.local_transport().1.members(), [listen]);
+}

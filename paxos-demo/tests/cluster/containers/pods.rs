@@ -1,0 +1,264 @@
+//! Runs the manifest's container in namespaces: as PID 1, without root, on a read-only root file system.
+
+use std::cell::Cell;
+use std::fs::{self, File, Permissions};
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::os::unix::fs::{PermissionsExt, chown, symlink};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use electrode::fabric::{Fabric, FabricConfig, Host};
+use tempfile::TempDir;
+
+use super::manifest;
+use crate::common::{KillOnDrop, PATIENCE, Redis, children, program, run, signal, stderr, stdout, wait_for};
+
+/// Takes the host name, and then the command.
+const RUNTIME: &str = r#"
+echo "$1" > /proc/sys/kernel/hostname
+mount --bind -o ro root root
+for dir in usr lib lib64; do [ ! -e /$dir ] || mount --bind -o ro /$dir root/$dir; done
+mount -t proc proc root/proc
+mount -t sysfs -o ro sysfs root/sys
+mount --bind "$1" root/var/lib/electrode
+shift
+exec unshare --root=root --wd=/etc/electrode "$@"
+"#;
+
+pub struct Site {
+    dir: TempDir,
+    pub fabric: Fabric,
+    bounding_set: String,
+    serial: Cell<u32>,
+}
+
+fn give_to_pods(path: &Path, mode: u32) {
+    chown(path, Some(0), manifest::value("fsGroup").parse().ok()).unwrap();
+    fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();
+}
+
+impl Site {
+    pub fn new() -> Self {
+        let fabric = Fabric::new(FabricConfig { hosts: 6, ..FabricConfig::default() }).unwrap();
+        // /tmp is often mounted with nosuid, which disables file capabilities.
+        let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+        let site = Self { dir, fabric, bounding_set: manifest::bounding_set(), serial: Cell::new(0) };
+        for dir in ["usr", "lib", "lib64", "proc", "sys", "etc/electrode", "var/lib/electrode"] {
+            fs::create_dir_all(site.path("root").join(dir)).unwrap();
+        }
+        // A separate process copies it, because a descriptor inherited by another test's child would make it busy.
+        let executable = site.path("root/paxos-demo");
+        assert!(Command::new("cp").arg(program()).arg(&executable).status().unwrap().success());
+        assert!(
+            Command::new("setcap")
+                .arg(manifest::file_capabilities())
+                .arg(executable)
+                .status()
+                .unwrap()
+                .success()
+        );
+        site.write("root/etc/nsswitch.conf", "hosts: files\n");
+        site.write("root/etc/hosts", "");
+        site.write("passwords", "secret\n");
+        let [keys, clients] = ["keys.toml", "clients.toml"].map(|name| site.path(name).display().to_string());
+        assert!(run(&["key", "new", &keys]).status.success());
+        assert!(run(&["key", "client", &keys, &clients]).status.success());
+        site.configure(&manifest::cluster_toml());
+        site
+    }
+
+    /// The pods use plain UDP, and start faster.
+    pub fn without_capabilities() -> Self {
+        Self { bounding_set: "-all".into(), ..Self::new() }
+    }
+
+    pub fn path(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
+    }
+
+    pub fn write(&self, name: &str, text: &str) {
+        fs::write(self.path(name), text).unwrap();
+    }
+
+    fn next_serial(&self) -> u32 {
+        self.serial.replace(self.serial.get() + 1)
+    }
+
+    /// Updates the projected volume as the kubelet does: it writes a new directory and swaps the symlink `..data`.
+    pub fn configure(&self, cluster_toml: &str) {
+        self.write("cluster.toml", &format!("{cluster_toml}[timeouts]\nrequest_timeout_ms = 50000\n"));
+        let (volume, version) = (self.path("root/etc/electrode"), format!("..{}", self.next_serial()));
+        fs::create_dir(volume.join(&version)).unwrap();
+        for name in ["cluster.toml", "keys.toml", "clients.toml", "passwords"] {
+            let file = volume.join(&version).join(name);
+            fs::copy(self.path(name), &file).unwrap();
+            give_to_pods(&file, u32::from_str_radix(manifest::value("defaultMode"), 8).unwrap());
+            if !volume.join(name).is_symlink() {
+                symlink(format!("..data/{name}"), volume.join(name)).unwrap();
+            }
+        }
+        symlink(version, volume.join("..data_tmp")).unwrap();
+        fs::rename(volume.join("..data_tmp"), volume.join("..data")).unwrap();
+    }
+
+    /// Replaces all name records with these pairs of pod and host.
+    pub fn publish(&self, records: &[(usize, usize)]) {
+        let service = manifest::value("serviceName");
+        let line = |&(id, host)| format!("{} electrode-{id}.{service}", self.fabric.host(host).addr());
+        self.write("hosts", &(records.iter().map(line).collect::<Vec<_>>().join("\n") + "\n"));
+        fs::rename(self.path("hosts"), self.path("root/etc/hosts")).unwrap();
+    }
+
+    pub fn lose_disk(&self, id: usize) {
+        fs::remove_dir_all(self.path(&format!("electrode-{id}"))).unwrap();
+    }
+
+    pub fn has_state(&self, id: usize) -> bool {
+        self.path(&format!("electrode-{id}/replica.json")).exists()
+    }
+
+    /// Like a Kubernetes runtime, this grants no ambient capabilities.
+    fn add_program(&self, command: &mut Command) {
+        command.args([
+            "setpriv",
+            "--reuid",
+            manifest::value("runAsUser"),
+            "--regid",
+            manifest::value("runAsGroup"),
+        ]);
+        command.args(["--groups", manifest::value("fsGroup"), "--bounding-set", &self.bounding_set]);
+        command.args((manifest::value("allowPrivilegeEscalation") == "false").then_some("--no-new-privs"));
+        command.args(["--inh-caps=-all", "/paxos-demo"]).stdin(Stdio::null());
+    }
+
+    pub fn start(&self, id: usize, host: usize) -> Pod<'_> {
+        let (name, host) = (format!("electrode-{id}"), self.fabric.host(host));
+        fs::create_dir_all(self.path(&name).join("lost+found")).unwrap();
+        give_to_pods(&self.path(&name), 0o2775);
+        let log = self.path(&format!("{name}.{}.log", self.next_serial()));
+        let mut command = host.netns().command("unshare");
+        // File capabilities clear the parent-death signal. An outer PID namespace ends the pod if the test is killed.
+        command.args(["--pid", "--kill-child", "unshare", "--pid", "--fork", "--mount", "--uts"]);
+        self.add_program(command.args(["sh", "-ec", RUNTIME, "sh", &name]));
+        let file = File::create(&log).unwrap();
+        command
+            .args(manifest::args())
+            .current_dir(self.dir.path())
+            .stdout(file.try_clone().unwrap())
+            .stderr(file);
+        let runtime = KillOnDrop(command.spawn().unwrap());
+        let pid = wait_for("the container", || children(children(runtime.0.id()).pop()?).pop());
+        Pod { site: self, host, runtime, pid, log }
+    }
+
+    /// Starts a new group on the first three hosts, and writes to it.
+    pub fn form(&self) -> [Pod<'_>; 3] {
+        self.publish(&[(0, 0), (1, 1), (2, 2)]);
+        let pods = [0, 1, 2].map(|id| self.start(id, id));
+        pods.iter().for_each(Pod::await_ready);
+        assert_eq!(pods[1].redis().call(&["SET", "key", "value"]), "+OK");
+        pods
+    }
+}
+
+pub struct Pod<'a> {
+    site: &'a Site,
+    host: &'a Host,
+    runtime: KillOnDrop,
+    pub pid: u32,
+    log: PathBuf,
+}
+
+impl Pod<'_> {
+    pub fn log(&self) -> String {
+        fs::read_to_string(&self.log).unwrap()
+    }
+
+    pub fn await_log(&self, text: &str) {
+        wait_for(text, || self.log().contains(text).then_some(()));
+    }
+
+    pub fn connect(&self, port: u16) -> Option<TcpStream> {
+        let host = self.host;
+        host.netns().run(|| TcpStream::connect((host.addr(), port))).unwrap().ok()
+    }
+
+    fn get(&self, (path, port): (&str, u16)) -> String {
+        let (mut stream, mut response) =
+            (wait_for("the metrics listener", || self.connect(port)), String::new());
+        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        write!(stream, "GET {path} HTTP/1.0\r\n\r\n").unwrap();
+        stream.read_to_string(&mut response).unwrap();
+        response
+    }
+
+    pub fn passes(&self, probe: &str) -> bool {
+        self.get(manifest::probe(probe)).starts_with("HTTP/1.0 200")
+    }
+
+    /// The sum of the metrics that have this label value.
+    pub fn count(&self, label: &str) -> u64 {
+        let metrics = self.get(("/metrics", manifest::port("metrics")));
+        let lines = metrics.lines().filter(|line| line.contains(&format!("\"{label}\"")));
+        lines.map(|line| line.rsplit(' ').next().unwrap().parse::<f64>().unwrap() as u64).sum()
+    }
+
+    pub fn await_ready(&self) {
+        wait_for("readiness", || self.passes("readiness").then_some(()));
+    }
+
+    /// Waits until the pod is alive, but not ready for this reason.
+    pub fn await_obstacle(&self, reason: &str) {
+        wait_for(reason, || self.get(manifest::probe("readiness")).contains(reason).then_some(()));
+        assert!(self.passes("liveness") && !self.passes("readiness"));
+    }
+
+    pub fn redis(&self) -> Redis {
+        let address = (self.host.addr(), manifest::port("redis")).into();
+        let mut redis = self.host.netns().run(|| Redis::connect(address)).unwrap();
+        let password = fs::read_to_string(self.site.path("passwords")).unwrap();
+        assert_eq!(redis.call(&["AUTH", password.trim()]), "+OK");
+        redis
+    }
+
+    /// Reads what [`Site::form`] wrote.
+    pub fn assert_serves(&self) {
+        self.await_ready();
+        assert_eq!(self.redis().call(&["GET", "key"]), "value");
+    }
+
+    /// Like `kubectl exec POD -- paxos-demo ARGUMENTS`.
+    pub fn try_exec(&self, arguments: &str) -> Result<String, String> {
+        let mut command = Command::new("nsenter");
+        command.args(["--target", &self.pid.to_string(), "--mount", "--net", "--pid", "--root", "--wd"]);
+        self.site.add_program(&mut command);
+        let output = command.args(arguments.split(' ')).output().unwrap();
+        if output.status.success() { Ok(stdout(&output)) } else { Err(stderr(&output)) }
+    }
+
+    /// Retries the command, because a busy machine can make members miss its deadlines.
+    pub fn exec(&self, arguments: &str) -> String {
+        wait_for(arguments, || self.try_exec(arguments).inspect_err(|error| eprint!("{error}")).ok())
+    }
+
+    pub fn has_exited(&mut self) -> bool {
+        self.runtime.0.try_wait().unwrap().inspect(|status| assert!(status.success(), "{status}")).is_some()
+    }
+
+    pub fn terminate(mut self) {
+        signal(self.pid, libc::SIGTERM);
+        wait_for("the pod to exit", || self.has_exited().then_some(()));
+    }
+}
+
+impl Drop for Pod<'_> {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            eprintln!("{}:\n{}", self.log.display(), self.log());
+        } else if !self.has_exited() {
+            signal(self.pid, libc::SIGKILL);
+            self.runtime.0.wait().unwrap();
+        }
+    }
+}
