@@ -16,6 +16,10 @@ use crate::core::plant::{Plant, Plants};
 use crate::wire::message::{Packet, encode_status_reply};
 
 const RESEND_INTERVAL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// The upper bits of a census's nonce. Other clients expect a complete status, so a member without a replica ignores them.
+const NONCE_MARK: u64 = 0xce_45_05;
+const RANDOM_BITS: u32 = 40;
 
 /// The fields of a status that a census needs.
 #[derive(Serialize, Deserialize)]
@@ -27,7 +31,10 @@ struct Report {
 
 #[derive(Debug)]
 pub(super) struct Census {
-    socket: UdpSocket,
+    /// Answers at this member's own address.
+    server: UdpSocket,
+    /// Asks from another port, because replicas encrypt with the members' key what they send to a member's address.
+    client: UdpSocket,
     me: ReplicaId,
     /// Proves that a report is younger than this process.
     nonce: u64,
@@ -38,10 +45,15 @@ pub(super) struct Census {
 }
 
 impl Census {
-    /// `socket` is bound to this member's own address.
-    pub fn new(socket: UdpSocket, me: ReplicaId) -> Self {
+    pub fn open(mut own: SocketAddr, me: ReplicaId) -> io::Result<Self> {
+        let server = UdpSocket::bind(own)?;
+        server.set_read_timeout(Some(POLL_INTERVAL))?;
+        own.set_port(0);
+        let client = UdpSocket::bind(own)?;
+        client.set_nonblocking(true)?;
+        let nonce = (NONCE_MARK << RANDOM_BITS) | (random_id() >> (u64::BITS - RANDOM_BITS));
         let empty = ReplicaSet::EMPTY.with(me);
-        Self { socket, me, nonce: random_id(), empty, group_has_run: false, plants: Plants::NONE }
+        Ok(Self { server, client, me, nonce, empty, group_has_run: false, plants: Plants::NONE })
     }
 
     /// The members that have not reported.
@@ -66,18 +78,18 @@ impl Census {
         deadline: Instant,
     ) -> io::Result<Option<StartMode>> {
         let (mut request, mut buffer, mut send_at) = (Vec::new(), [0; 2048], Instant::now());
-        self.socket.set_read_timeout(Some(RESEND_INTERVAL))?;
         while self.decision(group, may_bootstrap).is_none() {
             if Instant::now() >= send_at {
                 group.encode_short_status_request(self.nonce, &mut request);
                 for (member, address) in group.members().iter().enumerate() {
                     if member != self.me.index() && !address.ip().is_unspecified() {
-                        ignore_transient(self.socket.send_to(&request, address))?;
+                        ignore_transient(self.client.send_to(&request, address))?;
                     }
                 }
                 send_at = Instant::now() + RESEND_INTERVAL;
             }
-            if let Some((length, from)) = ignore_transient(self.socket.recv_from(&mut buffer))? {
+            let received = self.client.recv_from(&mut buffer).or_else(|_| self.server.recv_from(&mut buffer));
+            if let Some((length, from)) = ignore_transient(received)? {
                 self.on_datagram(group, group.decrypt(&mut buffer[..length]), from)?;
             }
             if Instant::now() >= deadline {
@@ -89,13 +101,12 @@ impl Census {
 
     fn on_datagram(&mut self, group: &Group, datagram: &[u8], from: SocketAddr) -> io::Result<()> {
         match group.parse(datagram) {
-            // Clients expect a complete status, so they get none.
-            Some(Packet::StatusRequest { nonce, .. }) if group.members().contains(&from) => {
+            Some(Packet::StatusRequest { nonce, .. }) if nonce >> RANDOM_BITS == NONCE_MARK => {
                 let json =
                     serde_json::to_vec(&Report { id: self.me, role: Role::Forming, last_op: OpNumber(0) })?;
                 let mut reply = Vec::new();
                 group.encode(&mut reply, |out| encode_status_reply(nonce, &json, out));
-                ignore_transient(self.socket.send_to(&reply, from))?;
+                ignore_transient(self.server.send_to(&reply, from))?;
             }
             Some(Packet::StatusReply { nonce, json }) if nonce == self.nonce => {
                 match serde_json::from_slice(json) {
@@ -123,7 +134,7 @@ mod tests {
         let mut config =
             ClusterConfig::new(7, (1..=4).map(|host| ([127, 0, 0, host], 7100).into()).collect());
         config.observers = 1;
-        (Census::new(UdpSocket::bind("127.0.0.1:0").unwrap(), ReplicaId(0)), Group::new(&config))
+        (Census::open(([127, 0, 0, 1], 0).into(), ReplicaId(0)).unwrap(), Group::new(&config))
     }
 
     fn report(census: &mut Census, group: &Group, nonce: u64, id: u8, (role, op): (Role, u64)) {

@@ -185,12 +185,12 @@ impl Startup {
         let key @ (address, _) = (group.bind_address(self.id).map_err(failed)?, group.wire_hash());
         let mut census = match self.census.take().filter(|(valid_for, _)| *valid_for == key) {
             Some((_, census)) => census,
-            None => match UdpSocket::bind(address) {
+            None => match Census::open(address, ReplicaId(self.id)) {
                 // An IPv6 address cannot be bound during duplicate address detection.
                 Err(error) if address.is_ipv6() && error.kind() == ErrorKind::AddrNotAvailable => {
                     return Ok(Attempt::Waiting(failed(error).to_string()));
                 }
-                socket => Census::new(socket.map_err(failed)?, ReplicaId(self.id)),
+                opened => opened.map_err(failed)?,
             },
         };
         let deadline = Instant::now() + TRY_AGAIN;

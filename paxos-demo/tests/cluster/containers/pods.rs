@@ -39,11 +39,21 @@ fn give_to_pods(path: &Path, mode: u32) {
 }
 
 impl Site {
+    /// The pods have the manifest's capabilities, and encrypt.
     pub fn new() -> Self {
+        Self::with(manifest::bounding_set(), &["--encrypt"])
+    }
+
+    /// The pods use UDP, which starts faster, and only authenticate.
+    pub fn without_capabilities() -> Self {
+        Self::with("-all".into(), &[])
+    }
+
+    fn with(bounding_set: String, key_flags: &[&str]) -> Self {
         let fabric = Fabric::new(FabricConfig { hosts: 6, ..FabricConfig::default() }).unwrap();
         // /tmp is often mounted with nosuid, which disables file capabilities.
         let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-        let site = Self { dir, fabric, bounding_set: manifest::bounding_set(), serial: Cell::new(0) };
+        let site = Self { dir, fabric, bounding_set, serial: Cell::new(0) };
         for dir in ["usr", "lib", "lib64", "proc", "sys", "etc/electrode", "var/lib/electrode"] {
             fs::create_dir_all(site.path("root").join(dir)).unwrap();
         }
@@ -62,15 +72,10 @@ impl Site {
         site.write("root/etc/hosts", "");
         site.write("passwords", "secret\n");
         let [keys, clients] = ["keys.toml", "clients.toml"].map(|name| site.path(name).display().to_string());
-        assert!(run(&["key", "new", &keys]).status.success());
+        assert!(run(&[&["key", "new", &keys], key_flags].concat()).status.success());
         assert!(run(&["key", "client", &keys, &clients]).status.success());
         site.configure(&manifest::cluster_toml());
         site
-    }
-
-    /// The pods use plain UDP, and start faster.
-    pub fn without_capabilities() -> Self {
-        Self { bounding_set: "-all".into(), ..Self::new() }
     }
 
     pub fn path(&self, name: &str) -> PathBuf {
