@@ -127,6 +127,12 @@ pub trait StateMachine: Send + 'static {
         false
     }
 
+    /// Returns the protocol version below which the group refuses this write or read. For services that are released together with this crate.
+    #[doc(hidden)]
+    fn required_protocol_version(&self, _request: &[u8]) -> u8 {
+        1
+    }
+
     /// Returns whether a write could grow the state. The leader refuses such writes once [`Stats::bytes`]
     /// reaches a member's limit. Return `false` for deletions.
     fn grows(&self, _command: &[u8]) -> bool {
@@ -474,6 +480,10 @@ impl StateMachine for Box<dyn StateMachine> {
 
     fn is_recent(&self, command: &[u8]) -> bool {
         (**self).is_recent(command)
+    }
+
+    fn required_protocol_version(&self, request: &[u8]) -> u8 {
+        (**self).required_protocol_version(request)
     }
 
     fn grows(&self, command: &[u8]) -> bool {

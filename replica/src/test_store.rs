@@ -144,6 +144,14 @@ impl StateMachine for Store {
         matches!(Command::parse(command), Some(Command::SetAnew { .. }))
     }
 
+    fn required_protocol_version(&self, request: &[u8]) -> u8 {
+        if matches!(Command::parse(request), Some(Command::SetAnew { key: b"version 3", .. })) {
+            3
+        } else {
+            1
+        }
+    }
+
     fn image(&self) -> Image {
         let pairs = self.0.clone();
         Image::new(7, move |out| {

@@ -159,6 +159,12 @@ impl<M: StateMachine> Replica<M> {
             caller.request != 0 && caller.client != 0 && command.len() <= self.ctx.config.command_bytes_max();
         let asked = if caller.request & READ == 0 { Verb::Write } else { Verb::Read };
         match self.service().machine().check(command, asked).filter(|_| is_valid) {
+            Some(verb) if self.is_too_new(command) => {
+                // A leader that missed the upgrade can have inherited the write.
+                if verb == Verb::Read || self.is_new_write(caller, conditions.is_some()) {
+                    self.reject_as_bad(caller);
+                }
+            }
             // A read would bypass the conditions, and would never admit its successor.
             Some(Verb::Read) if conditions.is_some() => self.reject_as_bad(caller),
             Some(Verb::Read)
@@ -172,6 +178,11 @@ impl<M: StateMachine> Replica<M> {
             _ => self.reject_as_bad(caller),
         }
         false
+    }
+
+    /// Whether the request needs a newer protocol version than the group's. No job may be running.
+    fn is_too_new(&self, request: &[u8]) -> bool {
+        self.service().machine().required_protocol_version(request) > self.protocol_version()
     }
 
     fn reject_as_non_leader(&mut self, caller: Caller) {
@@ -215,6 +226,7 @@ impl<M: StateMachine> Replica<M> {
             && let Some((ready, machine)) = self.executor.reads()
             && (ready.len() as u64) < ctx.config.window_ops
             && machine.check(query, Verb::Read) == Some(Verb::Read)
+            && machine.required_protocol_version(query) <= state.version().0
         {
             let (query, time_ms) = (ctx.payloads.copy(query), self.time.extrapolated_ms(ctx.now));
             ready.push_back(Read { kind: ReadKind::Stale, caller, query, time_ms });
@@ -225,7 +237,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     fn read_as_follower(&mut self, caller: Caller, query: &[u8]) -> bool {
-        let service = self.executor.service().filter(|_| self.state.is_follower());
+        let service = self.executor.service().filter(|_| self.state.is_follower() && !self.is_too_new(query));
         service.is_some_and(|service| self.reads.quorum.push(&mut self.ctx, service.machine(), caller, query))
     }
 

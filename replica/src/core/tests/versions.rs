@@ -80,6 +80,17 @@ fn a_new_group_takes_gated_writes_with_one_member_down_and_the_others_restarted(
 }
 
 #[test]
+fn a_write_of_version_3_is_refused_until_the_upgrade_and_causes_none() {
+    let write = encoded(Command::SetAnew { key: b"version 3", value: b"v" });
+    let mut network = started(0, &[2]);
+    network.old = ReplicaSet::EMPTY;
+    network.restart(2);
+    network.run(1000);
+    assert_eq!((network.write(&write), network.versions()), (ReplyStatus::BadRequest, vec![1; 3]));
+    assert_eq!((network.upgrade(false), network.write(&write)), (VoteChange::Done, ReplyStatus::Ok));
+}
+
+#[test]
 fn a_new_group_with_release_0_1_1_moves_to_version_2_after_its_first_op() {
     for old in [0, 2] {
         let mut network = started(0, &[old]);
