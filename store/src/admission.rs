@@ -4,6 +4,7 @@
 
 use super::encoding::{COMMIT, IF_UNCHANGED, MANY, SCAN};
 use super::scan::{self, STEP_COST_MAX};
+use super::scripting::FINISH;
 use super::{COMMAND_HEADER_BYTES, Command, KvStore, Strings, VALUE_BYTES_MAX};
 
 /// The work that all SCANs of one request may take in the worst case.
@@ -24,7 +25,7 @@ impl KvStore {
     pub(super) fn fits_whole(&self, command: &[u8], pending_bytes: usize) -> bool {
         // A command is longer than what it adds, and has at least a header's length per pair. APPEND needs room for the whole value.
         let bytes = pending_bytes + command.len();
-        !matches!(command.first(), Some(&(MANY | IF_UNCHANGED | COMMIT)))
+        !matches!(command.first(), Some(&(MANY | IF_UNCHANGED | COMMIT | FINISH)))
             || !self.is_full(bytes + VALUE_BYTES_MAX, bytes / COMMAND_HEADER_BYTES)
     }
 }

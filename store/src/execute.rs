@@ -41,7 +41,7 @@ impl KvStore {
                 Outcome::Done.encode(result);
             }
             Ok(command) => self.apply_one(&command, KEPT_RESULT_BYTES_MAX, result),
-            Err(_) => Outcome::Invalid.encode(result),
+            Err(_) => self.apply_scripting(command, result),
         }
     }
 
@@ -100,7 +100,7 @@ impl KvStore {
                 }
             }
             Ok(command) => self.answer(&command, time_ms, READ_RESULT_BYTES_MAX, result),
-            Err(_) => Outcome::Invalid.encode(result),
+            Err(_) => self.read_scripting(command).encode(result),
         }
     }
 

@@ -11,6 +11,7 @@
 //! | `scan` `pattern` | walking through the keys; glob patterns |
 //! | `admission` | transactions that the leader refuses |
 //! | `watches` | which keys changed since somebody watches them |
+//! | `scripting` | the commands of protocol version 3: rounds of scripts, and loaded scripts |
 //! | `execute` | what each command does |
 //! | `replicated` | the store as a state machine of a group |
 //! | [`workload`] | a load generator that checks every response |
@@ -30,6 +31,7 @@ mod encoding;
 mod execute;
 #[doc(hidden)]
 pub mod gathering;
+mod image_fields;
 mod key;
 pub mod outcome;
 mod pair_map;
@@ -38,6 +40,8 @@ mod pattern;
 mod repeats;
 mod replicated;
 mod scan;
+#[doc(hidden)]
+pub mod scripting;
 pub mod session;
 mod space;
 pub mod strings;

@@ -11,6 +11,7 @@ use electrode_replica::digest::Chain;
 use super::databases::{DATABASES, database_of};
 use super::key::{self, Name};
 use super::pair_map::PairMap;
+use super::scripting::Scripting;
 use super::space::Space;
 use super::watches::Watches;
 
@@ -56,6 +57,7 @@ pub struct KvStore {
     clock_ms: u64,
     bytes_max: u64,
     pub(super) watches: Watches,
+    pub(super) scripting: Scripting,
 }
 
 impl Default for KvStore {
@@ -67,7 +69,13 @@ impl Default for KvStore {
 impl KvStore {
     /// An empty store at some time.
     pub fn at(clock_ms: u64) -> Self {
-        Self { spaces: Vec::new(), clock_ms, bytes_max: STORE_BYTES_MAX, watches: Watches::default() }
+        Self {
+            spaces: Vec::new(),
+            clock_ms,
+            bytes_max: STORE_BYTES_MAX,
+            watches: Watches::default(),
+            scripting: Scripting::default(),
+        }
     }
 
     /// The same store with another bound on what may be stored.
@@ -86,10 +94,11 @@ impl KvStore {
     pub fn advance(&mut self, time_ms: u64) {
         if time_ms > self.clock_ms {
             let before = std::mem::replace(&mut self.clock_ms, time_ms);
+            self.watches.expire_patterns(time_ms);
             for (database, space) in (0..).zip(&mut self.spaces) {
                 for key in space.advance(before, time_ms) {
                     self.watches.note(key::hash(&key));
-                    self.watches.note_database(database);
+                    self.watches.note_database(database, Some(&key));
                 }
             }
         }
@@ -160,7 +169,7 @@ impl KvStore {
         let before = space.len();
         space.set(name, value, deadline_ms, clock_ms);
         if space.len() != before {
-            self.watches.note_database(database_of(key).0);
+            self.watches.note_database(database_of(key).0, Some(key));
         }
     }
 
@@ -177,7 +186,7 @@ impl KvStore {
         let there = self.get(key).is_some();
         let (name, clock_ms) = (Name::new(key), self.clock_ms);
         if there {
-            self.watches.note_database(database_of(key).0);
+            self.watches.note_database(database_of(key).0, Some(key));
             self.watches.note(name.hash);
         }
         self.space_of(key).remove(name, clock_ms);
@@ -189,7 +198,7 @@ impl KvStore {
         let first = usize::from(database.unwrap_or(0));
         let count = if database.is_some() { 1 } else { DATABASES };
         for (database, space) in (0..).zip(&mut self.spaces).skip(first).take(count) {
-            self.watches.note_database(database);
+            self.watches.note_database(database, None);
             let clock_ms = self.clock_ms;
             let is_live = |pair: &Pair| pair.deadline_ms.is_none_or(|at| at > clock_ms);
             let has_live_key = |hash| space.pairs.get_by_hash(hash).is_some_and(is_live);
@@ -212,7 +221,7 @@ impl KvStore {
                 + pairs * PAIR_MEMORY_BYTES
                 + deadlines * DEADLINE_MEMORY_BYTES
         };
-        self.spaces.iter().map(each).sum()
+        self.spaces.iter().map(each).sum::<u64>() + self.scripting.sources.memory_bytes() as u64
     }
 
     /// Bytes that keys and values take, as [`Self::is_full`] counts them.

@@ -2,6 +2,7 @@
 //!
 //! An image is the number of pairs (u64), then each pair by ascending key: `key_bytes u32, value_bytes u32, deadline_ms u64`
 //! (0: none)`, key, value`. That is version 0. Once a key was watched, [what is watched](super::watches) follows: version 1.
+//! Version 2 appends watched patterns, reservations and scripts. It is used only while there are any, which takes protocol version 3.
 
 use std::io::Read;
 
@@ -14,7 +15,9 @@ use zerocopy::{FromBytes, FromZeros, Immutable, IntoBytes, KnownLayout, Unaligne
 use super::admission::scans_too_much;
 use super::pair_map::PairMap;
 use super::pairs::PAIR_OVERHEAD_BYTES;
+use super::scripting::{ScriptCommand, Scripting, unwrapped};
 use super::watches::Watches;
+use super::watches::patterns::Patterns;
 use super::{Command, KEPT_RESULT_BYTES_MAX, KvStore};
 
 const _: () = assert!(KEPT_RESULT_BYTES_MAX <= ANSWER_BYTES_MAX, "no answer to a write is dropped");
@@ -43,14 +46,15 @@ impl StateMachine for KvStore {
     }
 
     fn image(&self) -> Image {
-        let (spaces, watches) = (self.snapshot(), self.watches.clone());
+        let (spaces, watches, scripting) = (self.snapshot(), self.watches.clone(), self.scripting.clone());
         let count = spaces.iter().map(PairMap::len).sum::<usize>() as u64;
-        let was_watched = !watches.is_empty();
+        let version = image_version(&watches, &scripting);
         // To the byte, or it is written once more to find that out.
         let bytes = (self.bytes() - count * (PAIR_OVERHEAD_BYTES - size_of::<PairHeader>() as u64)) as usize
-            + if was_watched { size_of_val(&count) + watches.image_bytes() } else { 0 };
-        let image = Image::new(was_watched.into(), move |out| {
-            if was_watched {
+            + if version >= 1 { size_of_val(&count) + watches.image_bytes() } else { 0 }
+            + if version >= 2 { watches.patterns.image_bytes() + scripting.image_bytes() } else { 0 };
+        let image = Image::new(version, move |out| {
+            if version >= 1 {
                 out.write_all(&count.to_le_bytes())?;
             }
             let mut sorted: Vec<_> =
@@ -66,20 +70,26 @@ impl StateMachine for KvStore {
                 out.write_all(key)?;
                 out.write_all(&pair.value)?;
             }
-            if was_watched { watches.write(out) } else { Ok(()) }
+            if version >= 1 {
+                watches.write(out)?;
+            }
+            if version >= 2 {
+                watches.patterns.write(out)?;
+                scripting.write(out)?;
+            }
+            Ok(())
         })
         .with_bytes(bytes)
         .immutable()
         .with_verifier(|version, image| read_image(version, image, |_, _, _| {}).map(drop));
         // The number of pairs is in the head of the snapshot, as the first release has it.
-        if was_watched { image } else { image.counted(count) }
+        if version >= 1 { image } else { image.counted(count) }
     }
 
     fn restore(&mut self, version: u32, image: &mut dyn Read) -> Result<(), RestoreError> {
-        let watches = read_image(version, image, |key, value, deadline_ms| {
+        (self.watches, self.scripting) = read_image(version, image, |key, value, deadline_ms| {
             self.set(key, value, deadline_ms);
         })?;
-        self.watches = watches.unwrap_or_default();
         Ok(())
     }
 
@@ -96,16 +106,24 @@ impl StateMachine for KvStore {
             }
             Ok(command) if command.is_read() => Some(Verb::Read),
             Ok(_) => (asked == Verb::Write).then_some(Verb::Write),
-            Err(_) => None,
+            Err(_) if ScriptCommand::parse(request).ok()?.is_read() => Some(Verb::Read),
+            Err(_) => (asked == Verb::Write).then_some(Verb::Write),
         }
     }
 
     fn is_recent(&self, command: &[u8]) -> bool {
-        Command::is_recent(command)
+        Command::is_recent(command) || ScriptCommand::is_one(command)
+    }
+
+    fn required_protocol_version(&self, request: &[u8]) -> u8 {
+        if ScriptCommand::is_one(request) { 3 } else { 1 }
     }
 
     fn grows(&self, command: &[u8]) -> bool {
-        Command::parse(command).is_ok_and(|command| command.grows())
+        match Command::parse(unwrapped(command)) {
+            Ok(command) => command.grows(),
+            Err(_) => matches!(ScriptCommand::parse(command), Ok(ScriptCommand::Load { .. })),
+        }
     }
 
     fn has_room_for(&self, command: &[u8], pending_bytes: usize) -> bool {
@@ -129,7 +147,7 @@ impl StateMachine for KvStore {
     }
 
     fn changes(&self, command: &[u8], changes: &mut Changes) {
-        if let Ok(command) = Command::parse(command) {
+        if let Ok(command) = Command::parse(unwrapped(command)) {
             command.changes(changes);
         }
     }
@@ -139,7 +157,7 @@ impl StateMachine for KvStore {
     }
 
     fn recognizes_command(&self, command: &[u8]) -> bool {
-        Command::parse(command).is_ok()
+        Command::parse(command).is_ok() || ScriptCommand::parse(command).is_ok()
     }
 
     fn stats(&self) -> Stats {
@@ -147,13 +165,18 @@ impl StateMachine for KvStore {
     }
 }
 
+/// The oldest version that can hold this state.
+fn image_version(watches: &Watches, scripting: &Scripting) -> u32 {
+    if watches.patterns.is_empty() && scripting.is_empty() { (!watches.is_empty()).into() } else { 2 }
+}
+
 /// Decodes an image and passes each key, value and deadline to `take`.
 fn read_image(
     version: u32,
     image: &mut dyn Read,
     mut take: impl FnMut(&[u8], &[u8], Option<u64>),
-) -> Result<Option<Watches>, RestoreError> {
-    if version > 1 {
+) -> Result<(Watches, Scripting), RestoreError> {
+    if version > 2 {
         return Err(RestoreError::Version(version));
     }
     let unreadable = |what: &str| RestoreError::Unreadable(what.to_owned());
@@ -177,5 +200,13 @@ fn read_image(
         take(&key, &value, (deadline_ms != 0).then_some(deadline_ms));
         last.get_or_insert_default().clone_from(&key);
     }
-    (version == 1).then(|| Watches::read(image)).transpose()
+    let mut watches = if version >= 1 { Watches::read(image)? } else { Watches::default() };
+    let mut scripting = Scripting::default();
+    if version >= 2 {
+        (watches.patterns, scripting) = (Patterns::read(image)?, Scripting::read(image)?);
+    }
+    if image_version(&watches, &scripting) != version {
+        return Err(unreadable("the contents do not match the image's version"));
+    }
+    Ok((watches, scripting))
 }

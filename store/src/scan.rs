@@ -70,6 +70,11 @@ impl KvStore {
     }
 }
 
+/// The cursor at which a walk meets the key that the store calls `name`.
+pub fn cursor_of(name: &[u8]) -> u64 {
+    super::key::hash(name) >> CURSOR_SHIFT
+}
+
 /// An upper bound on the work of one step, in comparisons, whatever is stored.
 pub(super) fn worst_cost(count: u32, pattern: &[u8]) -> usize {
     let keys = (count as usize).clamp(1, SCAN_KEYS_MAX);

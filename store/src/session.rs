@@ -6,6 +6,7 @@ use electrode_replica::client::session::{self, Commands};
 pub use electrode_replica::client::session::{CommandTooLong, Group, RequestError, Step, random_id};
 pub use electrode_replica::wire::message::READ;
 
+use super::scripting::ScriptCommand;
 use super::{Command, KvStore};
 
 /// A session with at most one request under way.
@@ -13,7 +14,10 @@ pub type Session = session::Session<KvStore>;
 
 impl Commands for KvStore {
     fn verb(command: &[u8]) -> Verb {
-        let reads = Command::parse(command).is_ok_and(|command| command.is_read());
+        let reads = match Command::parse(command) {
+            Ok(command) => command.is_read(),
+            Err(_) => ScriptCommand::parse(command).is_ok_and(|command| command.is_read()),
+        };
         if reads { Verb::Read } else { Verb::Write }
     }
 }

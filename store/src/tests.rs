@@ -3,6 +3,7 @@
 mod leader;
 mod model;
 mod pattern;
+mod scripting;
 mod snapshot;
 mod watch;
 

@@ -6,7 +6,11 @@
 //!
 //! In an image: the turn, then twice a number of keys, and `key, turn` of each by ascending key. All are u64, little-endian.
 
-use super::databases::name_of;
+pub mod patterns;
+
+use self::patterns::Patterns;
+use super::databases::{database_of, name_of};
+use super::image_fields::read_number;
 use super::key::hash;
 use electrode_replica::RestoreError;
 use imbl::OrdMap;
@@ -49,6 +53,12 @@ impl Watched {
     pub fn bytes(&self) -> Vec<u8> {
         self.0.iter().flat_map(|(key, turn)| [key.to_le_bytes(), turn.to_le_bytes()]).flatten().collect()
     }
+
+    /// Decodes [`Self::bytes`] into each key's hash and turn.
+    pub(super) fn rows(bytes: &[u8]) -> impl Iterator<Item = [u64; 2]> {
+        let rows = bytes.as_chunks::<{ Self::KEY_BYTES }>().0.iter();
+        rows.map(|row| [0, 1].map(|at| u64::from_le_bytes(row.as_chunks().0[at])))
+    }
 }
 
 /// What is watched by anybody. A copy is free.
@@ -58,6 +68,8 @@ pub(super) struct Watches {
     recent: Turns,
     /// What was recent before there was too much of it. No key is in both.
     older: Turns,
+    /// A separate part of an image.
+    pub patterns: Patterns,
 }
 
 impl Watches {
@@ -85,10 +97,25 @@ impl Watches {
         }
     }
 
-    /// A database gets or loses a key now.
-    pub fn note_database(&mut self, database: u8) {
+    /// A database gets or loses the key `name` now, or with `None` all of its keys.
+    pub fn note_database(&mut self, database: u8, name: Option<&[u8]>) {
         if !self.is_empty() {
             self.note(hash(&name_of(database)));
+            for listing in self.patterns.matching(database, name.map(|name| database_of(name).1)) {
+                self.note(listing);
+            }
+        }
+    }
+
+    /// Tracks the patterns among `names`. Call this after [`Self::watch`], so that an eviction counts as a change in that turn too.
+    pub fn track_patterns<'a>(&mut self, names: impl Iterator<Item = &'a [u8]>, now_ms: u64) {
+        let evicted: Vec<u64> = names.filter_map(|name| self.patterns.track(name, now_ms)).collect();
+        evicted.into_iter().for_each(|listing| self.note(listing));
+    }
+
+    pub fn expire_patterns(&mut self, now_ms: u64) {
+        while let Some(listing) = self.patterns.evict(now_ms) {
+            self.note(listing);
         }
     }
 
@@ -101,8 +128,7 @@ impl Watches {
 
     /// Whether one of some keys changed since it was watched: [`Watched::bytes`].
     pub fn have_changed(&self, watched: &[u8]) -> bool {
-        watched.as_chunks::<{ Watched::KEY_BYTES }>().0.iter().any(|row| {
-            let [key, turn] = [0, 1].map(|at| u64::from_le_bytes(row.as_chunks().0[at]));
+        Watched::rows(watched).any(|[key, turn]| {
             let changed = self.recent.get(&key).or_else(|| self.older.get(&key));
             changed.is_none_or(|changed| *changed >= turn)
         })
@@ -138,15 +164,9 @@ impl Watches {
 
     /// Reads what [`Self::write`] wrote.
     pub fn read(image: &mut dyn Read) -> Result<Self, RestoreError> {
-        let mut number = || {
-            let mut bytes = [0; 8];
-            image.read_exact(&mut bytes).map(|()| u64::from_le_bytes(bytes))
-        };
+        let mut number = || read_number(image);
         let turn = number()?;
         let cannot_be = || RestoreError::Unreadable("invalid watched keys".into());
-        if turn == 0 {
-            return Err(cannot_be());
-        }
         let mut maps = [Turns::new(), Turns::new()];
         for at in 0..maps.len() {
             for _ in 0..number()? {
@@ -159,7 +179,7 @@ impl Watches {
             }
         }
         let [recent, older] = maps;
-        Ok(Self { turn, recent, older })
+        Ok(Self { turn, recent, older, patterns: Patterns::default() })
     }
 }
 

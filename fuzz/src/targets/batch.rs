@@ -4,6 +4,7 @@ use electrode::types::OpNumber;
 use paxos_demo::batch::{self, BATCH_HEADER_BYTES, BatchEntry};
 use paxos_demo::service::Service;
 use paxos_demo::state_machine::{Command, KEPT_RESULT_BYTES_MAX, Outcome};
+use paxos_demo::store::scripting::ScriptCommand;
 
 use super::Target;
 use super::client_message::{command, commands, outcome};
@@ -98,7 +99,9 @@ fn read(service: &Service, command: &[u8]) {
     let mut result = Vec::new();
     service.read(command, &mut result);
     let parsed = Outcome::parse(&result).expect("a result is one");
-    if Command::parse(command).is_ok_and(|command| command.is_read()) {
+    if Command::parse(command).is_ok_and(|command| command.is_read())
+        || ScriptCommand::parse(command).is_ok_and(|command| command.is_read())
+    {
         return;
     }
     let invalid =

@@ -1,0 +1,75 @@
+//! The scripts of SCRIPT LOAD. When they exceed the limit, the oldest are evicted. All replicas must use the same limit.
+
+use std::io::{self, Read, Write};
+use std::sync::Arc;
+
+use electrode_replica::RestoreError;
+use imbl::{OrdMap, Vector};
+
+use super::{SOURCE_BYTES_MAX, Sha};
+use crate::image_fields::{NUMBER_BYTES, read_length, read_string, write_number, write_string};
+
+const BYTES_MAX: usize = 16 << 20;
+/// What a script counts besides its text.
+const OVERHEAD_BYTES: usize = 256;
+
+/// Cloning takes constant time.
+#[derive(Clone, Debug, Default)]
+pub struct Sources {
+    by_sha: OrdMap<Sha, Arc<[u8]>>,
+    order: Vector<Sha>,
+    text_bytes: usize,
+}
+
+impl Sources {
+    pub fn insert(&mut self, sha: Sha, source: &[u8]) {
+        self.text_bytes += source.len();
+        match self.by_sha.insert(sha, source.into()) {
+            Some(old) => self.text_bytes -= old.len(),
+            None => self.order.push_back(sha),
+        }
+        while self.memory_bytes() > BYTES_MAX
+            && let Some(oldest) = self.order.pop_front()
+        {
+            self.text_bytes -= self.by_sha.remove(&oldest).map_or(0, |source| source.len());
+        }
+    }
+
+    pub fn get(&self, sha: &Sha) -> Option<&[u8]> {
+        self.by_sha.get(sha).map(|source| &**source)
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.by_sha.is_empty()
+    }
+
+    pub fn memory_bytes(&self) -> usize {
+        self.text_bytes + self.by_sha.len() * OVERHEAD_BYTES
+    }
+
+    pub fn image_bytes(&self) -> usize {
+        NUMBER_BYTES + self.text_bytes + self.by_sha.len() * (size_of::<Sha>() + NUMBER_BYTES)
+    }
+
+    pub fn write(&self, out: &mut dyn Write) -> io::Result<()> {
+        write_number(out, self.order.len() as u64)?;
+        for sha in &self.order {
+            out.write_all(sha)?;
+            write_string(out, &self.by_sha[sha])?;
+        }
+        Ok(())
+    }
+
+    pub fn read(image: &mut dyn Read) -> Result<Self, RestoreError> {
+        let (mut sources, mut sha) = (Self::default(), [0; size_of::<Sha>()]);
+        let count = read_length(image, BYTES_MAX / OVERHEAD_BYTES)?;
+        for _ in 0..count {
+            image.read_exact(&mut sha)?;
+            sources.insert(sha, &read_string(image, SOURCE_BYTES_MAX)?);
+        }
+        if sources.order.len() != count {
+            return Err(RestoreError::Unreadable("scripts are duplicated or too large".into()));
+        }
+        Ok(sources)
+    }
+}

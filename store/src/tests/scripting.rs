@@ -1,0 +1,152 @@
+//! The commands of protocol version 3: reservations, watched patterns and loaded scripts.
+
+use electrode::types::OpNumber;
+use electrode_replica::wire::batch::BatchEntry;
+use electrode_replica::{Changes, StateMachine, Verb};
+use proptest::prelude::*;
+
+use super::*;
+use crate::databases::name_in;
+use crate::scripting::{Reserve, SOURCE_BYTES_MAX, ScriptCommand, listing_name};
+
+fn apply(store: &mut KvStore, command: &[u8]) -> Vec<u8> {
+    let mut result = Vec::new();
+    store.apply(command, &mut result);
+    assert!(result.len() <= KEPT_RESULT_BYTES_MAX);
+    result
+}
+
+fn beginning(round: u64, reserve: Reserve, names: &[&[u8]]) -> Vec<u8> {
+    ScriptCommand::Begin { round, reserve, lease_ms: 100, names: Strings::new(names) }.encoded().unwrap()
+}
+
+/// `None` if the round has to wait.
+fn begin(store: &mut KvStore, round: u64, reserve: Reserve, names: &[&[u8]]) -> Option<Watched> {
+    let result = apply(store, &beginning(round, reserve, names));
+    let Outcome::Results(results) = Outcome::parse(&result).unwrap() else { return None };
+    let Ok(Outcome::Integer(turn)) = Outcome::parse(results.iter().next()??) else { panic!("{result:?}") };
+    let mut watched = Watched::default();
+    watched.add(names, turn as u64);
+    Some(watched)
+}
+
+fn finishing(round: u64, watched: &Watched) -> Vec<u8> {
+    let set = encoded(Command::Set { key: b"k", value: b"v" });
+    let commit = &encoded(Command::Commit { watched: &watched.bytes(), commands: Strings::new(&[&set]) });
+    ScriptCommand::Finish { round, commit }.encoded().unwrap()
+}
+
+fn commits(store: &mut KvStore, round: u64, watched: &Watched) -> bool {
+    Outcome::parse(&apply(store, &finishing(round, watched))) == Ok(Outcome::Done)
+}
+
+fn loading(name: u8, source: &[u8]) -> Vec<u8> {
+    ScriptCommand::Load { sha: [name; 40], source }.encoded().unwrap()
+}
+
+#[test]
+fn contending_rounds_take_turns_in_order_of_arrival() {
+    let store = &mut KvStore::default();
+    let unreserved = begin(store, 9, Reserve::IfContended, &[b"k"]).unwrap();
+    let first = begin(store, 1, Reserve::Always, &[b"k"]).unwrap();
+    assert!(begin(store, 2, Reserve::IfContended, &[b"a", b"k"]).is_none());
+    assert!(begin(store, 3, Reserve::Always, &[b"k"]).is_none());
+    assert!(begin(store, 4, Reserve::Always, &[b"other"]).is_some());
+    assert!(!commits(store, 0, &unreserved) && commits(store, 1, &first));
+    assert!(begin(store, 3, Reserve::Always, &[b"k"]).is_none());
+    let second = begin(store, 2, Reserve::IfContended, &[b"a", b"k"]).unwrap();
+    store.set(b"a", b"plain write", None);
+    assert!(!commits(store, 2, &second));
+    assert!(begin(store, 3, Reserve::Always, &[b"k"]).is_some());
+}
+
+#[test]
+fn a_lost_reservation_blocks_nobody_and_overwrites_nothing() {
+    for (now_ms, reserve) in [(100, Reserve::Always), (0, Reserve::Preempt)] {
+        let store = &mut KvStore::default();
+        let stalled = begin(store, 1, Reserve::Always, &[b"k"]).unwrap();
+        store.advance(now_ms);
+        let next = begin(store, 2, reserve, &[b"k"]).unwrap();
+        assert!(commits(store, 2, &next) && !commits(store, 1, &stalled));
+    }
+}
+
+#[test]
+fn a_listing_conflicts_only_with_matching_keys_while_it_is_tracked() {
+    let survives = |change: fn(&mut KvStore)| {
+        let store = &mut KvStore::default();
+        store.set(&name_in(1, b"a:1"), b"", Some(10));
+        store.set(&name_in(1, b"b:1"), b"", Some(5));
+        let watched = begin(store, 1, Reserve::IfContended, &[&listing_name(1, b"a:*")]).unwrap();
+        change(store);
+        commits(store, 0, &watched)
+    };
+    assert!(survives(|store| store.set(&name_in(1, b"b:2"), b"", None)));
+    assert!(survives(|store| store.set(&name_in(1, b"a:1"), b"new", None)));
+    assert!(survives(|store| store.set(b"a:2", b"", None)));
+    assert!(survives(|store| store.advance(5)));
+    assert!(!survives(|store| store.set(&name_in(1, b"a:2"), b"", None)));
+    assert!(!survives(|store| assert!(store.remove(&name_in(1, b"a:1")))));
+    assert!(!survives(|store| store.advance(10)));
+    assert!(!survives(|store| store.flush(Some(1))));
+    assert!(!survives(|store| {
+        store.set(&name_in(1, b"a:1"), b"", None);
+        store.advance(60_000);
+    }));
+    assert!(!survives(|store| {
+        (0..64).for_each(|n| drop(begin(store, 2, Reserve::IfContended, &[&listing_name(0, &[n])])));
+    }));
+}
+
+#[test]
+fn the_oldest_scripts_are_evicted() {
+    let store = &mut KvStore::default();
+    (0..200).for_each(|name| drop(apply(store, &loading(name, &vec![name; SOURCE_BYTES_MAX]))));
+    assert!((15 << 20..=16 << 20).contains(&store.memory_bytes()));
+    assert_eq!([0, 199].map(|name| store.scripting.sources.get(&[name; 40]).is_some()), [false, true]);
+    assert_eq!(store.check(&loading(0, &vec![0; SOURCE_BYTES_MAX + 1]), Verb::Write), None);
+}
+
+#[test]
+fn the_leader_treats_a_finish_like_its_commit() {
+    let (store, finish) = (KvStore::default().with_bytes_max(10), finishing(1, &Watched::default()));
+    let (mut changes, mut expected) = (Changes::default(), Changes::default());
+    store.changes(&finish, &mut changes);
+    expected.key(b"k");
+    assert_eq!(changes, expected);
+    assert!(store.grows(&finish) && !store.has_room_for(&finish, 0));
+    assert!(store.is_recent(&finish) && store.required_protocol_version(&finish) == 3);
+    assert_eq!(store.check(&finish, Verb::Read), None);
+}
+
+fn command() -> impl Strategy<Value = Vec<u8>> {
+    let valid = (0..7, 1..4_u8, 0..1100_usize).prop_map(|(kind, n, length)| match kind {
+        0 => beginning(n.into(), Reserve::Always, &[b"k", &[n]]),
+        1 => beginning(n.into(), Reserve::IfContended, &[&listing_name(0, &[n, b'*'])]),
+        2 => finishing(n.into(), &Watched::default()),
+        3 => loading(n, &vec![n; length]),
+        4 => ScriptCommand::Flush.encoded().unwrap(),
+        5 => encoded(Command::Del { key: &[n] }),
+        _ => encoded(Command::Set { key: &[n], value: &vec![n; length] }),
+    });
+    (valid, proptest::option::weighted(0.1, 1..30_usize)).prop_map(|(mut command, length)| {
+        command.truncate(length.unwrap_or(usize::MAX));
+        command
+    })
+}
+
+proptest! {
+    #[test]
+    fn a_store_that_is_restored_after_each_op_stays_equal(commands in proptest::collection::vec(command(), 1..20)) {
+        let (mut original, mut restored) = (Service::new(4), Service::new(4));
+        for (op, command) in (1..).zip(&commands) {
+            let [expected, actual] = [&mut original, &mut restored].map(|service| {
+                let result = service.apply(OpNumber(op), 20 * op, BatchEntry::whole(1, op, command)).unwrap().to_vec();
+                (result, service.snapshot(OpNumber(op)).encode())
+            });
+            prop_assert!(Outcome::parse(&actual.0).is_ok());
+            prop_assert_eq!(&actual, &expected);
+            restored = Service::restore(&actual.1, 4).unwrap().0;
+        }
+    }
+}
