@@ -22,6 +22,7 @@
 //! | `composed`, `float` | commands that are made of others |
 //! | [`scripts`], `script_cache`, `lua` | EVAL |
 //! | [`remote`] | the session of one connection with the group |
+//! | `presence` | whether a waiting client has disconnected |
 
 mod catalog;
 pub mod certificate;
@@ -39,6 +40,7 @@ mod options;
 mod outcome;
 pub mod passwords;
 pub mod pipeline;
+mod presence;
 mod rehearsal;
 pub mod remote;
 mod reply;
@@ -56,7 +58,7 @@ pub mod command {
 
 use std::io;
 use std::net::SocketAddr;
-use std::os::fd::AsFd;
+use std::os::fd::{AsFd, AsRawFd, RawFd};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
@@ -74,6 +76,8 @@ pub use self::doors::{CONNECTIONS_MAX, INPUT_BYTES_MAX};
 use self::doors::{Doors, Guest};
 use self::local::{Client, Shared};
 use self::pipeline::Pipeline;
+use self::presence::Presence;
+use self::rehearsal::Scheduler;
 use self::remote::{Remote, Room};
 use self::scripts::Scripts;
 use crate::store::session::Group;
@@ -188,6 +192,7 @@ async fn accept(
         pipeline_budget: connection::budget(limits.input_bytes),
         argument_bytes_max: limits.argument_bytes,
         room: Room::default(),
+        scheduler: Arc::default(),
         closing,
         shared: Arc::new(Shared {
             clients: AtomicUsize::new(0),
@@ -218,7 +223,14 @@ async fn accept(
                 match guest {
                     Guest::Tcp(stream) => {
                         prepare(&stream);
-                        tokio::spawn(serve(stream, Some(AsFd::as_fd), server, number, slot));
+                        tokio::spawn(serve(
+                            stream.as_raw_fd(),
+                            stream,
+                            Some(AsFd::as_fd),
+                            server,
+                            number,
+                            slot,
+                        ));
                     }
                     Guest::Tls(stream, certificate) => {
                         prepare(&stream);
@@ -226,13 +238,19 @@ async fn accept(
                         tokio::spawn(async move {
                             // Whoever does not encrypt, or says nothing, is no client.
                             if let Ok(Ok(stream)) = timeout(GREETING_TIME, greeting).await {
-                                serve(stream, None, server, number, slot).await;
+                                serve(stream.get_ref().0.as_raw_fd(), stream, None, server, number, slot)
+                                    .await;
                             }
                         });
                     }
-                    Guest::Unix(stream) => {
-                        drop(tokio::spawn(serve(stream, Some(AsFd::as_fd), server, number, slot)))
-                    }
+                    Guest::Unix(stream) => drop(tokio::spawn(serve(
+                        stream.as_raw_fd(),
+                        stream,
+                        Some(AsFd::as_fd),
+                        server,
+                        number,
+                        slot,
+                    ))),
                 }
             }
             Err(_) => {
@@ -284,20 +302,31 @@ struct Context {
     pipeline_budget: Arc<Semaphore>,
     argument_bytes_max: usize,
     room: Room,
+    scheduler: Arc<Scheduler>,
     closing: Arc<Closing>,
     shared: Arc<Shared>,
 }
 
 async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
+    descriptor: RawFd,
     mut stream: S,
     socket: Option<Socket<S>>,
     server: Context,
     number: u64,
     _slot: OwnedSemaphorePermit,
 ) {
-    let Context { group, transport, budget, pipeline_budget, argument_bytes_max, room, closing, shared } =
-        server;
-    let remote = match Remote::open(group, shared.replica, room).await {
+    let Context {
+        group,
+        transport,
+        budget,
+        pipeline_budget,
+        argument_bytes_max,
+        room,
+        scheduler,
+        closing,
+        shared,
+    } = server;
+    let mut remote = match Remote::open(group, shared.replica, room).await {
         Ok(remote) => match &transport {
             Some(transport) => remote.beside(shared.replica, transport),
             None => remote,
@@ -308,6 +337,7 @@ async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
             return;
         }
     };
+    remote.client = Presence::new(descriptor);
     shared.clients.fetch_add(1, Ordering::Relaxed);
     shared.served.fetch_add(1, Ordering::Relaxed);
     let client = Client::new(Arc::clone(&shared), number);
@@ -316,6 +346,7 @@ async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
     let _ = connection
         .with_read_ahead(pipeline_budget)
         .with_socket(socket)
+        .with_scheduler(scheduler)
         .with_arguments_of(argument_bytes_max)
         .serve()
         .await;

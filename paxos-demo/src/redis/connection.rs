@@ -13,6 +13,7 @@ use super::catalog::Entry;
 use super::closing::Closing;
 use super::local::{Client, NO_AUTH};
 use super::pipeline::Pipeline;
+use super::rehearsal::Scheduler;
 use super::remote::PERMIT_BYTES;
 pub use super::remote::{budget, permits};
 use super::transaction::Transaction;
@@ -56,6 +57,7 @@ pub struct Connection<S = TcpStream> {
     socket: Option<Socket<S>>,
     client: Client,
     pipeline: Pipeline,
+    scheduler: Arc<Scheduler>,
     budget: Arc<Semaphore>,
     closing: Arc<Closing>,
     input: BytesMut,
@@ -117,6 +119,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             socket: None,
             client,
             pipeline,
+            scheduler: Arc::default(),
             budget,
             closing: Arc::default(),
             input: BytesMut::new(),
@@ -148,6 +151,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// Lets it buffer the requests of a client that does not read its replies yet.
     pub(super) fn with_read_ahead(self, budget: Arc<Semaphore>) -> Self {
         Self { read_ahead: ReadAhead::new(budget), ..self }
+    }
+
+    /// Lets its scripts share rounds with those of the server's other connections.
+    pub(super) fn with_scheduler(self, scheduler: Arc<Scheduler>) -> Self {
+        Self { scheduler, ..self }
     }
 
     /// Has it end when its server closes.

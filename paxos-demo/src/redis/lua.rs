@@ -1,6 +1,7 @@
-//! One run of a script, in an interpreter of its own. It finds nothing but its sandbox.
+//! One run of a script. It finds nothing but its sandbox.
 
 mod budget;
+mod interpreter;
 mod json;
 mod library;
 mod msgpack;
@@ -9,25 +10,19 @@ mod patterns;
 mod tests;
 mod values;
 
-use std::cell::RefCell;
-use std::rc::Rc;
 use std::sync::Arc;
 
 use mlua::chunk::ChunkMode;
-use mlua::{Function, HookTriggers, Lua, LuaOptions, StdLib, VmState};
+use mlua::{Function, Lua, LuaOptions, StdLib};
 
 pub use self::budget::Budget;
-use self::values::{from_lua, sequence, text};
 use super::outcome::Refusal;
 use super::sandbox::Sandbox;
 use super::wire::Reply;
+use crate::store::scripting::SOURCE_BYTES_MAX;
 
 /// What Lua and conversions take of a thread's stack, with room to spare.
 pub const STACK_BYTES: usize = 8 << 20;
-/// How often the budget is looked at, in instructions of Lua.
-const LOOK_EVERY: u32 = 200;
-/// Compiling cannot be interrupted, and at worst takes time by the square of this.
-const SOURCE_BYTES_MAX: usize = 128 << 10;
 const NAME: &str = "@user_script";
 /// What a script may take.
 const MEMORY_BYTES: usize = 64 << 20;
@@ -92,9 +87,7 @@ fn first_line(error: &mlua::Error) -> String {
 /// Runs it on this thread. An error of its own is a reply; it is refused if it goes beyond a limit.
 pub fn run(script: &Script, sandbox: &mut Sandbox, budget: &Budget) -> Result<Reply, Refusal> {
     (sandbox.database, sandbox.is_read_only) = (script.database, !script.writes);
-    let lent = Rc::new(RefCell::new(std::mem::take(sandbox)));
-    let reply = execute(script, &lent, budget);
-    *sandbox = lent.take();
+    let reply = interpreter::execute(script, sandbox, budget);
     sandbox.is_read_only = false;
     budget.spend(0)?;
     match reply {
@@ -106,28 +99,4 @@ pub fn run(script: &Script, sandbox: &mut Sandbox, budget: &Budget) -> Result<Re
 
 fn too_large() -> Refusal {
     Refusal::beyond(format_args!("use {MEMORY_BYTES} bytes of memory"))
-}
-
-fn execute(
-    script: &Script,
-    sandbox: &Rc<RefCell<Sandbox>>,
-    budget: &Budget,
-) -> mlua::Result<Result<Reply, Refusal>> {
-    let lua = Lua::new_with(StdLib::TABLE | StdLib::STRING | StdLib::MATH, LuaOptions::default())?;
-    let main = compile(&lua, &script.source)?;
-    lua.globals().set("KEYS", sequence(&lua, &script.keys, text)?)?;
-    lua.globals().set("ARGV", sequence(&lua, &script.arguments, text)?)?;
-    let begin = library::open(&lua, sandbox, budget)?;
-    lua.set_memory_limit(MEMORY_BYTES)?;
-    let budget = budget.clone();
-    lua.set_hook(HookTriggers::new().every_nth_instruction(LOOK_EVERY), move |lua, _| {
-        if budget.spend(LOOK_EVERY.into()).is_ok() {
-            return Ok(VmState::Continue);
-        }
-        // Whatever catches that ends at its next instruction.
-        lua.set_hook(HookTriggers::new().every_nth_instruction(1), |_, _| Err(budget::over()))?;
-        Err(budget::over())
-    })?;
-    let (result, lacked_memory): (_, bool) = begin.call(main)?;
-    Ok(if lacked_memory { Err(too_large()) } else { from_lua(&result) })
 }

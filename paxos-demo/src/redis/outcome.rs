@@ -59,6 +59,27 @@ impl Refusal {
         Self::Said(format!("ERR limit exceeded: scripts and transactions may {may}; nothing was applied"))
     }
 
+    pub(super) fn starts_with(&self, prefix: &str) -> bool {
+        match self {
+            Self::Plain(text) => text.starts_with(prefix),
+            Self::Said(text) => text.starts_with(prefix),
+            Self::Unknown | Self::Arity => false,
+        }
+    }
+
+    /// Whether the cause is the state of the group or the server, not the request.
+    pub(super) fn is_unavailable(&self) -> bool {
+        ["TRYAGAIN ", "UNKNOWN ", "BUSY "].iter().any(|prefix| self.starts_with(prefix))
+    }
+
+    /// For an op that only prepares a commit: whatever became of it, no key has changed.
+    pub(super) fn before_commit(self) -> Self {
+        match self.starts_with("UNKNOWN ") {
+            true => Self::Plain("TRYAGAIN the group does not respond; nothing was applied"),
+            false => self,
+        }
+    }
+
     /// What is said, kind first.
     pub fn text(self, name: &str, arguments: &[&[u8]]) -> String {
         match self {

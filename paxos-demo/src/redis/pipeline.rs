@@ -13,9 +13,11 @@
 //! request may have been.
 
 use super::outcome::{Refusal, Shape, TOO_NEW};
+use super::presence::Presence;
 use super::remote::Remote;
 use super::reply::{Protocol, Reply, write_bulk, write_reply};
 use crate::store::gathering::{Gathering, LENGTH_BYTES};
+use crate::store::scripting::ScriptCommand;
 use crate::store::session::RequestError;
 use crate::store::{
     COMMAND_HEADER_BYTES, COMMANDS_MAX, Command, Failure, KvStore, Outcome, SHORT_COMMANDS_MAX, Strings,
@@ -174,9 +176,29 @@ impl Pipeline {
 
     /// Has one command executed now, if the group takes it: nothing waits.
     pub async fn ask(&mut self, command: &Command<'_>) -> Result<Vec<u8>, Refusal> {
-        let bytes = command.encoded()?;
-        self.remote.group().check(&bytes).map_err(|error| Refusal::Said(format!("ERR {error}")))?;
-        self.remote.request(&bytes).await.map_err(|error| Refusal::Said(error_text(&error)))
+        self.ask_encoded(&command.encoded()?).await
+    }
+
+    pub(super) async fn ask_encoded(&mut self, bytes: &[u8]) -> Result<Vec<u8>, Refusal> {
+        self.remote.group().check(bytes).map_err(|error| Refusal::Said(format!("ERR {error}")))?;
+        self.remote.request(bytes).await.map_err(|error| Refusal::Said(error_text(&error)))
+    }
+
+    /// Whether the group takes a [`ScriptCommand`]. This tries a read, because the refusal of a write can stay in doubt until its timeout.
+    pub(super) async fn has_version_3(&mut self) -> Result<bool, Refusal> {
+        match self.ask_encoded(&ScriptCommand::Source { sha: [0; 40] }.encoded()?).await {
+            Err(refusal) if refusal.starts_with(TOO_NEW) => Ok(false),
+            result => result.map(|_| true),
+        }
+    }
+
+    pub(super) fn client(&self) -> &Presence {
+        &self.remote.client
+    }
+
+    /// Names the other clients that wait for the next requests.
+    pub(super) fn share_with(&mut self, others: Vec<Presence>) {
+        self.remote.other_clients = others;
     }
 
     /// Whether so much waits that it should be sent and written before more is taken.

@@ -9,6 +9,7 @@ use tokio::net::UdpSocket;
 use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore};
 use tokio::time::Sleep;
 
+use super::presence::Presence;
 use crate::store::KvStore;
 use crate::store::session::{Group, RequestError, Session, Step, random_id};
 use electrode_replica::Verb;
@@ -29,6 +30,8 @@ const SHORT_BYTES_MAX: usize = 4 << 20;
 const LONG_BYTES_MAX: usize = 16 << 20;
 /// Unit of the budget.
 pub(super) const PERMIT_BYTES: usize = 1024;
+
+const DISCONNECTED: RequestError = RequestError::TryAgain { reason: "the client has disconnected" };
 
 /// What so many bytes take of a budget.
 pub fn permits(bytes: usize) -> u32 {
@@ -77,6 +80,9 @@ pub struct Remote {
     room: Room,
     /// For the last result.
     permit: Option<OwnedSemaphorePermit>,
+    /// A request is abandoned once this client and the others have left.
+    pub(super) client: Presence,
+    pub(super) other_clients: Vec<Presence>,
 }
 
 // Released as unwind safe. The timer and the local transport would remove these auto traits.
@@ -98,6 +104,8 @@ impl Remote {
             timer: Box::pin(tokio::time::sleep(Duration::ZERO)),
             room,
             permit: None,
+            client: Presence::default(),
+            other_clients: Vec::new(),
         })
     }
 
@@ -161,7 +169,13 @@ impl Remote {
     /// The same for whoever knows what the command wants.
     pub(super) async fn request_as(&mut self, verb: Verb, command: &[u8]) -> Result<Vec<u8>, RequestError> {
         self.release();
-        let Self { group, session, local, socket, near, buffer, timer, room, permit } = self;
+        let Self { group, session, local, socket, near, buffer, timer, room, permit, client, other_clients } =
+            self;
+        let is_abandoned =
+            |waited| client.has_left(waited) && other_clients.iter().all(|other| other.has_left(waited));
+        if is_abandoned(Duration::ZERO) {
+            return Err(DISCONNECTED);
+        }
         let session = match local {
             Some((member, local)) if verb == Verb::Read => {
                 local.set_target(*member);
@@ -173,7 +187,16 @@ impl Remote {
         session.begin_as(group, verb, command, now);
         let mut step = Step::Send;
         loop {
+            let waited = now.saturating_duration_since(session.started());
             let until = match step {
+                Step::Send if is_abandoned(waited) => {
+                    let unknown = RequestError::Unknown {
+                        waited_ms: waited.as_millis() as u64,
+                        sends: session.sends(),
+                    };
+                    session.renew();
+                    return Err(if verb == Verb::Read { DISCONNECTED } else { unknown });
+                }
                 // A long result is not asked for before there is room for it.
                 Step::Send if permit.is_none() && session.pull_bytes().is_some() => {
                     let bytes = session.pull_bytes().unwrap_or_default();

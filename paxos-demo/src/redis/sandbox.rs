@@ -9,12 +9,15 @@ use std::time::Duration;
 use super::outcome::{Refusal, Shape};
 use super::wire::Reply;
 use crate::store::databases::{database_of, name_in};
+use crate::store::scripting::cursor_of;
 use crate::store::{Command, DATABASES, Expiry, KvStore, Outcome, Pair, SetOptions};
 
 /// What keys and values may take here, with all that is written.
 const BYTES_MAX: u64 = 64 << 20;
 /// What noting a key takes besides its name.
 const NOTE_BYTES: u64 = 64;
+/// The least COUNT of a SCAN. Scripts pass a step's keys to `unpack`, which takes 8,000 at most.
+const SCAN_COUNT_MIN: u32 = 1000;
 
 /// The keys of a database that are like a pattern.
 pub type Listing = (u8, Vec<u8>);
@@ -29,11 +32,30 @@ pub struct Needs {
     pub op: bool,
 }
 
+impl Needs {
+    pub fn extend(&mut self, more: &Self) {
+        self.keys.extend(more.keys.iter().cloned());
+        self.listings.extend(more.listings.iter().cloned());
+        self.op |= more.op;
+    }
+}
+
 /// What became of a key.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Change {
     Deadline,
     Value,
+    /// One request set it and a later one deleted it. A WATCH has to see that even if the key is absent before and after.
+    Transient,
+}
+
+/// How to take back the current request of a shared round.
+#[derive(Debug, Default)]
+struct Undo {
+    keys: BTreeMap<Vec<u8>, (Option<Pair>, Option<Change>)>,
+    noted_bytes: u64,
+    /// It tried to flush, which cannot be taken back.
+    is_exceeded: bool,
 }
 
 /// Copies, and what was done to them.
@@ -46,7 +68,7 @@ pub struct Sandbox {
     store: KvStore,
     /// Keys that were looked up, there or not.
     known: BTreeSet<Vec<u8>>,
-    /// As their clients call them.
+    /// As their clients call them, in the order of a SCAN.
     listings: BTreeMap<Listing, Vec<Vec<u8>>>,
     /// Seeded by the op, if there is one.
     random: Option<fastrand::Rng>,
@@ -54,18 +76,49 @@ pub struct Sandbox {
     flushed: [bool; DATABASES],
     needs: Needs,
     noted_bytes: u64,
+    undo: Option<Undo>,
 }
 
 impl Sandbox {
-    /// `store` holds the keys in `known`. `seed` is that of the op by which they are watched.
-    pub fn new(
-        store: KvStore,
-        known: BTreeSet<Vec<u8>>,
-        listings: BTreeMap<Listing, Vec<Vec<u8>>>,
-        seed: Option<u64>,
-    ) -> Self {
-        let random = seed.map(fastrand::Rng::with_seed);
-        Self { store, known, listings, random, ..Self::default() }
+    /// `store` holds the keys in `known`.
+    pub fn new(store: KvStore, known: BTreeSet<Vec<u8>>, listings: BTreeMap<Listing, Vec<Vec<u8>>>) -> Self {
+        Self { store, known, listings, ..Self::default() }
+    }
+
+    /// Starts a request. It has a `seed` if an op watches the keys.
+    pub fn begin_request(&mut self, seed: Option<u64>, is_shared: bool) {
+        self.random = seed.map(fastrand::Rng::with_seed);
+        self.undo = is_shared.then(|| Undo { noted_bytes: self.noted_bytes, ..Undo::default() });
+    }
+
+    /// Ends a request whose writes count.
+    pub fn keep_request(&mut self) {
+        for (key, (pair, change)) in self.undo.take().unwrap_or_default().keys {
+            if pair.is_some() && change == Some(Change::Value) && self.store.get(&key).is_none() {
+                self.changed.insert(key, Change::Transient);
+            }
+        }
+    }
+
+    /// Ends a request and takes back its writes. A sandbox that is not shared is empty afterwards.
+    pub fn undo_request(&mut self) {
+        let Some(undo) = self.undo.take() else { return *self = Self::default() };
+        self.noted_bytes = undo.noted_bytes;
+        for (key, (pair, change)) in undo.keys {
+            match pair {
+                Some(pair) => self.store.set(&key, &pair.value, pair.deadline_ms),
+                None => _ = self.store.remove(&key),
+            }
+            match change {
+                Some(change) => self.changed.insert(key, change),
+                None => self.changed.remove(&key),
+            };
+        }
+    }
+
+    /// The time of the copies.
+    pub fn clock_ms(&self) -> u64 {
+        self.store.clock_ms()
     }
 
     /// The cluster time, which only an op can tell.
@@ -80,10 +133,12 @@ impl Sandbox {
         match command {
             Command::DbSize => return self.list(0, b"").map(count),
             Command::DbSizeOf { database } => return self.list(database, b"").map(count),
-            // All in one step, which SCAN may.
-            Command::Scan { database, cursor, pattern, .. } => {
-                let keys = if cursor == u64::MAX { Vec::new() } else { self.list(database, pattern)? };
-                return Ok(Reply::Array(vec![Reply::Bulk(b"0".into()), Reply::Array(keys)]));
+            Command::Scan { database, cursor, count, pattern } => {
+                let (next, keys) = match cursor {
+                    u64::MAX => (0, Vec::new()),
+                    _ => self.scan(database, pattern, cursor, count.max(SCAN_COUNT_MIN) as usize)?,
+                };
+                return Ok(Reply::Array(vec![Reply::Bulk(next.to_string().into()), Reply::Array(keys)]));
             }
             // Without an op the clock of the copies can be arbitrarily old.
             Command::Ttl { key } if self.store.get(key).is_some_and(|pair| pair.deadline_ms.is_some()) => {
@@ -108,6 +163,14 @@ impl Sandbox {
             return Ok(shape.reply(name, Outcome::parse(&result)?));
         }
         self.begin_to_write()?;
+        if let Some(undo) = &mut self.undo {
+            undo.is_exceeded |= matches!(command, Command::Flush { .. });
+            for key in &keys {
+                let before = || (self.store.get(key).cloned(), self.changed.get(*key).copied());
+                undo.keys.entry(key.to_vec()).or_insert_with(before);
+            }
+            self.check_size()?;
+        }
         self.store.apply(&bytes, &mut result);
         let outcome = Outcome::parse(&result)?;
         match (command, outcome) {
@@ -150,6 +213,9 @@ impl Sandbox {
 
     /// Fails once more is held than may be.
     pub fn check_size(&self) -> Result<(), Refusal> {
+        if self.undo.as_ref().is_some_and(|undo| undo.is_exceeded) {
+            return Err(Refusal::beyond(format_args!("flush only in a round of their own")));
+        }
         if self.store.bytes() + self.noted_bytes > BYTES_MAX {
             return Err(Refusal::beyond(format_args!("work on {BYTES_MAX} bytes of keys and values")));
         }
@@ -167,13 +233,15 @@ impl Sandbox {
         let flushes = flushed.map(|(database, _)| Command::Flush { database: Some(database) });
         let changes = self.changed.iter().map(|(key, change)| match (self.store.get(key), change) {
             (None, _) => Command::Del { key },
-            (Some(pair), Change::Value) => setting(key, &pair.value, pair.deadline_ms),
+            (Some(pair), Change::Value | Change::Transient) => setting(key, &pair.value, pair.deadline_ms),
             (Some(pair), Change::Deadline) => match pair.deadline_ms {
                 Some(at) => Command::Expire { key, ms: at as i64, absolute: true, condition: None },
                 None => Command::Persist { key },
             },
         });
-        flushes.chain(changes).map(|command| Ok(command.encoded()?)).collect()
+        let transient = self.changed.iter().filter(|(_, change)| **change == Change::Transient);
+        let touches = transient.map(|(key, _)| Command::Set { key, value: b"" });
+        flushes.chain(touches).chain(changes).map(|command| Ok(command.encoded()?)).collect()
     }
 
     fn knows(&self, key: &[u8]) -> bool {
@@ -210,20 +278,38 @@ impl Sandbox {
 
     /// The keys that are like a pattern: those that are held here, and those of the group of which nothing else is known.
     pub fn list(&mut self, database: u8, pattern: &[u8]) -> Result<Vec<Reply>, Refusal> {
+        self.scan(database, pattern, 0, usize::MAX).map(|(_, keys)| keys)
+    }
+
+    /// The part of [`Self::list`] from cursor `from` on that spans about `count` of the group's keys, and the next cursor.
+    fn scan(
+        &mut self,
+        database: u8,
+        pattern: &[u8],
+        from: u64,
+        count: usize,
+    ) -> Result<(u64, Vec<Reply>), Refusal> {
         self.need_op();
         let listing = (database, pattern.to_vec());
         let listed = self.listings.get(&listing);
         if listed.is_none() && self.needs.listings.insert(listing) {
             self.noted_bytes += pattern.len() as u64 + NOTE_BYTES;
         }
-        let others = listed.into_iter().flatten().filter(|key| !self.knows(&name_in(database, key)));
-        let (mut all, mut cursor) = (others.cloned().map(Reply::Bulk).collect::<Vec<_>>(), 0);
+        let place = |key: &Vec<u8>| cursor_of(&name_in(database, key));
+        let listed =
+            listed.map_or(&[][..], |listed| &listed[listed.partition_point(|key| place(key) < from)..]);
+        let end = listed.get(count).map(|key| place(key).max(from + 1));
+        let is_before_end = |cursor| end.is_none_or(|end| cursor < end);
+        let listed = &listed[..listed.partition_point(|key| is_before_end(place(key)))];
+        let others = listed.iter().filter(|key| !self.knows(&name_in(database, key)));
+        let (mut all, mut cursor) = (others.cloned().map(Reply::Bulk).collect::<Vec<_>>(), from);
         loop {
-            let step = self.store.scan(database, cursor, u32::MAX, pattern, usize::MAX);
+            let step = self.store.scan(database, cursor, SCAN_COUNT_MIN, pattern, usize::MAX);
             let (next, keys) = step.map_err(|failure| Refusal::Said(format!("ERR {failure}")))?;
-            all.extend(keys.into_iter().map(|key| Reply::Bulk(database_of(key).1.to_vec())));
-            if next == 0 {
-                return Ok(all);
+            let keys = keys.into_iter().filter(|key| is_before_end(cursor_of(key)));
+            all.extend(keys.map(|key| Reply::Bulk(database_of(key).1.to_vec())));
+            if next == 0 || !is_before_end(next) {
+                return Ok((end.unwrap_or(0), all));
             }
             cursor = next;
         }
@@ -269,7 +355,9 @@ mod tests {
             store.remove(key);
         }
         let listings = [((0, Vec::new()), vec![b"a".to_vec(), b"b".to_vec()])];
-        Sandbox::new(store, keys.clone(), listings.into(), Some(1))
+        let mut sandbox = Sandbox::new(store, keys.clone(), listings.into());
+        sandbox.begin_request(Some(1), false);
+        sandbox
     }
 
     const LINES: &str = "(get|del|incr|persist|pttl|getdel) [abc]|(set|append|getset|setnx|incrbyfloat) [abc] [57x]|\
@@ -304,9 +392,44 @@ mod tests {
         }
     }
 
+    proptest! {
+        #[test]
+        fn an_undone_request_leaves_no_trace(requests in proptest::collection::vec((proptest::collection::vec(LINES, 1..4), any::<bool>()), 1..6)) {
+            let all = BTreeSet::from([b"a", b"b", b"c"].map(|key| key.to_vec()));
+            let (mut shared, mut serial, mut group) = (sandbox(&all), sandbox(&all), group());
+            for (lines, is_kept) in requests {
+                let play = |sandbox: &mut Sandbox| lines.iter().map(|line| run(sandbox, line)).collect::<Vec<_>>();
+                let before = shared.effects();
+                shared.begin_request(Some(1), true);
+                let replies = play(&mut shared);
+                if is_kept && shared.check_size().is_ok() {
+                    shared.keep_request();
+                    prop_assert_eq!(replies, play(&mut serial));
+                } else {
+                    shared.undo_request();
+                    prop_assert_eq!(shared.effects(), before);
+                }
+            }
+            shared.effects().unwrap().iter().for_each(|command| group.apply(command, &mut Vec::new()));
+            prop_assert_eq!(group.contents(), serial.store.contents());
+        }
+    }
+
+    #[test]
+    fn a_key_that_one_request_creates_and_the_next_deletes_is_written() {
+        let mut sandbox = sandbox(&BTreeSet::new());
+        for line in ["set c 1", "del c"] {
+            sandbox.begin_request(Some(1), true);
+            run(&mut sandbox, line).unwrap();
+            sandbox.keep_request();
+        }
+        let expected = [Command::Set { key: b"c", value: b"" }, Command::Del { key: b"c" }];
+        assert_eq!(sandbox.effects().unwrap(), expected.map(|command| command.encoded().unwrap()));
+    }
+
     #[test]
     fn a_remaining_ttl_needs_the_time_of_a_new_op() {
-        let mut sandbox = Sandbox::new(group(), [b"a".to_vec(), b"b".to_vec()].into(), BTreeMap::new(), None);
+        let mut sandbox = Sandbox::new(group(), [b"a".to_vec(), b"b".to_vec()].into(), BTreeMap::new());
         run(&mut sandbox, "pttl a").unwrap();
         assert_eq!(sandbox.take_needs(), None);
         run(&mut sandbox, "pttl b").unwrap();

@@ -10,7 +10,7 @@ use super::catalog::{Entry, How};
 use super::databases::{Words, in_database};
 use super::outcome::{Refusal, Rest};
 use super::pipeline::Pipeline;
-use super::rehearsal::{self, Step};
+use super::rehearsal::{self, Scheduler, Step};
 use super::scripts::{self, Scripts};
 use super::wire::Reply;
 use crate::store::admission::scans_too_much;
@@ -88,6 +88,7 @@ impl Transaction {
     /// EXEC.
     pub async fn execute(
         self,
+        scheduler: &Scheduler,
         pipeline: &mut Pipeline,
         scripts: &Scripts,
         watched: &Watched,
@@ -109,19 +110,18 @@ impl Transaction {
             };
             return Ok(self.reply(&result));
         }
-        let steps = self.queue.into_iter().map(|step| match step {
-            Step::Request { database, entry: Entry { how: How::Script, name, .. }, rest } => {
-                let read = scripts::read(
-                    scripts,
-                    database,
-                    name,
-                    &rest.iter().map(Vec::as_slice).collect::<Vec<_>>(),
-                );
-                read.unwrap_or_else(|refusal| Step::Said(Reply::Error(refusal.text(name, &[]))))
+        let mut steps = self.queue;
+        for step in &mut steps {
+            if let Step::Request { database, entry: Entry { how: How::Script, name, .. }, rest } = step {
+                let rest: Vec<_> = rest.iter().map(Vec::as_slice).collect();
+                *step = match scripts::read(scheduler, pipeline, scripts, *database, name, &rest).await {
+                    Ok(step) => step,
+                    Err(refusal) if refusal.is_unavailable() => return Err(refusal.before_commit()),
+                    Err(refusal) => Step::Said(Reply::Error(refusal.text(name, &[]))),
+                };
             }
-            step => step,
-        });
-        let replies = rehearsal::together(pipeline, steps.collect(), watched).await?;
+        }
+        let replies = rehearsal::together(scheduler, pipeline, steps, watched).await?;
         Ok(replies.map_or(Reply::NullArray, Reply::Array))
     }
 
@@ -148,7 +148,7 @@ impl Transaction {
                 let outcome = results.next().flatten().and_then(|result| Outcome::parse(result).ok());
                 shape.reply(name, outcome.unwrap_or(Outcome::Invalid))
             }
-            Step::Request { .. } | Step::Script(_) | Step::Load(..) => unreachable!("it is rehearsed"),
+            Step::Request { .. } | Step::Script(_) | Step::Compile(_) => unreachable!("it is rehearsed"),
         });
         Reply::Array(replies.collect())
     }

@@ -1,5 +1,6 @@
 //! Redis clients of a real cluster: any replica serves, in order, with Redis's own words.
 
+mod applications;
 mod benchmark;
 mod commands;
 #[path = "../common/mod.rs"]

@@ -25,10 +25,10 @@ fn locks_and_limits_are_scripts() {
     assert_eq!(hash.len(), 40);
     assert_eq!(one.call(&["SET", "lock", "one", "NX", "PX", "60000"]), "+OK");
     assert_eq!(other.call(&["SET", "lock", "other", "NX", "PX", "60000"]), "(nil)");
-    let missing = other.call(&["EVALSHA", &hash, "1", "lock", "other"]);
-    assert!(missing.starts_with("-NOSCRIPT"), "each replica has scripts of its own: {missing}");
+    assert_eq!(other.call(&["EVALSHA", &hash, "1", "lock", "other"]), ":0");
+    assert_eq!(other.call(&["SCRIPT", "FLUSH"]), "+OK");
     assert_eq!(eval(&mut other, RELEASE, "lock", &["other"]), ":0");
-    assert_eq!(one.call(&["EVALSHA", &hash, "1", "lock", "one"]), ":1");
+    assert_eq!(eval(&mut one, RELEASE, "lock", &["one"]), ":1");
     assert_eq!(other.call(&["EVALSHA", &hash, "1", "lock", "one"]), ":0", "EVAL has it remembered");
 
     for _ in 0..3 {

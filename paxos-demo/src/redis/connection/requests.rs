@@ -121,11 +121,20 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             (_, Some(transaction)) => transaction.push(database, entry, rest),
             (How::Walk, None) => keys::answer(&mut self.pipeline, database, rest).await,
             (How::Script, None) => {
-                let step = scripts::read(self.client.scripts(), database, name, rest)?;
-                rehearsal::one(&mut self.pipeline, step).await
+                let step = scripts::read(
+                    &self.scheduler,
+                    &mut self.pipeline,
+                    self.client.scripts(),
+                    database,
+                    name,
+                    rest,
+                )
+                .await?;
+                rehearsal::one(&self.scheduler, &mut self.pipeline, step).await
             }
             (How::Composed(_) | How::Store(_), None) => {
-                rehearsal::one(&mut self.pipeline, Step::request(database, entry, rest)).await
+                rehearsal::one(&self.scheduler, &mut self.pipeline, Step::request(database, entry, rest))
+                    .await
             }
         }
     }
@@ -162,7 +171,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                         Some(aborted) => aborted,
                         None => {
                             transaction
-                                .execute(&mut self.pipeline, self.client.scripts(), &watched.keys)
+                                .execute(
+                                    &self.scheduler,
+                                    &mut self.pipeline,
+                                    self.client.scripts(),
+                                    &watched.keys,
+                                )
                                 .await
                         }
                     },

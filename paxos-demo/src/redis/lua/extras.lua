@@ -1,5 +1,5 @@
--- Libraries that are loaded once a script uses one of them.
-local ask, readonly, null = ...
+-- Patterns, and the libraries that Redis adds to Lua.
+local ask, readonly, null, taint = ...
 local select, type, unpack, concat, sub, floor = select, type, unpack, table.concat, string.sub, math.floor
 
 -- Patterns. `ask('find', text, pattern, offset, how)` returns where the first match begins and ends, and its captures.
@@ -68,7 +68,10 @@ local settings = { encode_max_depth = 1000, decode_max_depth = 1000, encode_inva
 local cjson = { null = null }
 for name in pairs(settings) do
     cjson[name] = function(value)
-        if value ~= nil then settings[name] = value ~= 'off' and value end
+        if value ~= nil then
+            taint()
+            settings[name] = value ~= 'off' and value
+        end
         return settings[name]
     end
 end

@@ -42,18 +42,26 @@ impl Part {
     }
 }
 
+/// What the running script works on.
+#[derive(Default)]
+pub struct Context {
+    pub sandbox: Sandbox,
+    pub budget: Budget,
+}
+
 /// Returns the function that runs a script.
-pub fn open(lua: &Lua, sandbox: &Rc<RefCell<Sandbox>>, budget: &Budget) -> mlua::Result<Function> {
-    let (sandbox, budget) = (Rc::clone(sandbox), budget.clone());
+pub fn open(lua: &Lua, context: &Rc<RefCell<Context>>) -> mlua::Result<Function> {
+    let context = Rc::clone(context);
     // It returns what is wrong, or nil and its results: an error that it raised would be no string to a script that catches it.
     let native = lua.create_function(move |lua, (name, arguments): (LuaString, MultiValue)| {
-        match call(lua, &name.as_bytes(), arguments, &mut sandbox.borrow_mut(), &budget) {
+        let Context { sandbox, budget } = &mut *context.borrow_mut();
+        match call(lua, &name.as_bytes(), arguments, sandbox, budget) {
             Ok(results) => Ok((None, results)),
             Err(mlua::Error::MemoryError(_)) => Ok((Some("not enough memory".to_owned()), MultiValue::new())),
             Err(error) => Ok((Some(first_line(&error)), MultiValue::new())),
         }
     })?;
-    PRELUDE.load(lua)?.call((native, Value::NULL))
+    PRELUDE.load(lua)?.call((native, Value::NULL, EXTRAS.load(lua)?))
 }
 
 /// Calls `run` with arguments of its types.
@@ -89,7 +97,6 @@ fn call(
         }),
         b"clock" => with(given, |()| Ok(budget.seconds())),
         b"compile" => with(given, |source: LuaString| compile(lua, &source.as_bytes())),
-        b"extras" => with(given, |()| EXTRAS.load(lua)),
         b"find" => with(given, |arguments| patterns::find(lua, budget, arguments)),
         b"to json" => with(given, |(value, depth_max, any_number)| {
             let options = json::Options { depth_max, any_number };

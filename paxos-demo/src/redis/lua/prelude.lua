@@ -1,6 +1,7 @@
--- What every script finds. `native` is `call` of library.rs; what is seldom used comes from extras.lua when it is.
-local native, null = ...
+-- What every script finds. `native` is `call` of library.rs, and `open_extras` is extras.lua.
+local native, null, open_extras = ...
 local pcall, error, type, tostring, select, setmetatable = pcall, error, type, tostring, select, setmetatable
+local getmetatable = getmetatable
 local G, string, floor = _G, string, math.floor
 
 local function checked(problem, ...)
@@ -9,24 +10,32 @@ local function checked(problem, ...)
 end
 local function ask(...) return checked(native(...)) end
 
--- Each run has an interpreter of its own, so this guards nothing: it shows mistakes, as Redis does.
+-- The next script reuses this interpreter unless it is tainted. Scripts see the tables that outlive them only through empty proxies,
+-- and whatever can change a proxy or reach behind it taints the interpreter.
+local tainted = false
+local function taint() tainted = true end
+-- For each proxy, the table that raw accesses go to.
+local targets = {}
+local function exposed(value)
+    if not targets[value] then return value end
+    tainted = true
+    return targets[value]
+end
+
 local function refuse() error('Attempt to modify a readonly table', 2) end
 local sealed = setmetatable({}, { __newindex = refuse })
 local function readonly(from, face)
-    return setmetatable(face or {}, { __index = from, __newindex = refuse, __metatable = sealed })
+    face = face or {}
+    targets[face] = face
+    return setmetatable(face, { __index = from, __newindex = refuse, __metatable = sealed })
 end
 
-local extras
-local function extra(name)
-    extras = extras or ask('extras')(ask, readonly, null)
-    return extras[name]
+local function writable(library)
+    local proxy = setmetatable({}, { __index = library, __newindex = function(self, key, value) exposed(self)[key] = value end })
+    targets[proxy] = library
+    return proxy
 end
 
--- Lua's own patterns cannot be interrupted.
-for _, name in ipairs({ 'find', 'match', 'gmatch', 'gsub' }) do
-    string[name] = function(...) return extra('string')[name](...) end
-end
-string.gfind = string.gmatch
 local rep = string.rep
 function string.rep(text, times) return text == '' and '' or rep(text, times) end
 
@@ -44,10 +53,15 @@ end
 function table.remove(from, ...) near(#from) return remove(from, ...) end
 function table.insert(into, ...)
     if select('#', ...) > 1 then near(#into) near(...) end
-    return insert(into, ...)
+    return insert(exposed(into), ...)
 end
 function table.sort(all, less) sort(all, less and function(a, b) return less(a, b) end or function(a, b) return a < b end) end
 table.foreach, table.foreachi = nil
+
+local extras = open_extras(ask, readonly, null, taint)
+-- Lua's own patterns cannot be interrupted.
+for name, replacement in pairs(extras.string) do string[name] = replacement end
+string.gfind = string.gmatch
 
 local collect = collectgarbage
 function collectgarbage(what) return collect(what == 'count' and what or 'collect') end
@@ -94,7 +108,26 @@ globals.redis = readonly({
     LOG_DEBUG = 0, LOG_VERBOSE = 1, LOG_NOTICE = 2, LOG_WARNING = 3,
     REDIS_VERSION = '7.0.0', REDIS_VERSION_NUM = 0x070000,
 })
-globals.os = { clock = function() return ask('clock') end }
+globals.os = writable({ clock = function() return ask('clock') end })
+globals.string, globals.table, globals.math = writable(string), writable(globals.table), writable(globals.math)
+globals.cjson, globals.cmsgpack, globals.bit = extras.cjson, extras.cmsgpack, extras.bit
+
+for _, name in globals.ipairs({ 'next', 'pairs', 'rawget', 'rawset' }) do
+    local raw = globals[name]
+    globals[name] = function(of, ...)
+        if type(of) ~= 'table' then error("bad argument #1 to '" .. name .. "' (table expected, got " .. type(of) .. ')', 2) end
+        return raw(exposed(of), ...)
+    end
+end
+
+function globals.getmetatable(of)
+    if type(of) == 'string' then taint() end
+    return getmetatable(exposed(of))
+end
+
+-- A wrapper would shift its stack levels, so looking it up taints.
+local setfenv = globals.setfenv
+globals.setfenv = nil
 
 function globals.loadstring(source)
     local problem, compiled = native('compile', source)
@@ -102,8 +135,8 @@ function globals.loadstring(source)
 end
 
 function globals.setmetatable(of, meta)
-    if globals.getmetatable(of) == sealed then refuse() end
-    return setmetatable(of, meta)
+    if getmetatable(of) == sealed then refuse() end
+    return setmetatable(exposed(of), meta)
 end
 
 -- What `redis.call` raises is caught as a text.
@@ -124,13 +157,16 @@ end
 
 readonly(setmetatable(globals, {
     __index = function(_, name)
-        return extra(name) or error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
+        if name ~= 'setfenv' then error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2) end
+        taint()
+        return setfenv
     end,
 }), G)
 
--- Returns the script's result, and whether it ended for lack of memory.
-return function(script)
+-- Returns the script's result, whether it ended for lack of memory, and whether the interpreter is tainted.
+return function(script, keys, arguments)
+    globals.KEYS, globals.ARGV, resp = keys, arguments, 2
     local done, result = pcall(script)
-    if done or type(result) == 'table' and result.err then return result end
-    return { err = 'ERR ' .. tostring(result) }, result == 'not enough memory'
+    if done or type(result) == 'table' and result.err then return result, false, tainted end
+    return { err = 'ERR ' .. tostring(result) }, result == 'not enough memory', tainted
 end

@@ -8,7 +8,8 @@ fn ran_in(turn: Option<u64>, source: &str) -> (Result<Reply, Refusal>, Sandbox) 
     let mut store = KvStore::at(1234);
     store.set(b"n", b"5", None);
     let keys = [b"n".to_vec(), b"k".to_vec()];
-    let mut sandbox = Sandbox::new(store, keys.clone().into(), Default::default(), turn);
+    let mut sandbox = Sandbox::new(store, keys.clone().into(), Default::default());
+    sandbox.begin_request(turn, false);
     let script = Script {
         source: source.as_bytes().into(),
         database: 0,
@@ -177,6 +178,49 @@ fn what_goes_beyond_a_limit_is_refused_whole() {
             "{source}: {ended:?}"
         );
     }
+}
+
+#[test]
+fn a_script_leaves_nothing_for_the_next_one() {
+    const PROBE: &str = "local function has(get) local ok, value = pcall(get) return tostring(ok and value or false) end
+        local seen = {redis.call('get', 'k') == false, cjson.encode_max_depth(), #KEYS, #ARGV, ('a'):upper(), tostring(math.random())}
+        for _, t in ipairs({_G, string, table, math, os, redis, cjson, cmsgpack, bit, ''}) do
+            seen[#seen + 1] = has(function() return t.leak end) .. has(function() return t[1] end)
+        end
+        return {seen, tostring(os.clock())}";
+    let clean = reply(PROBE);
+    assert!(clean.starts_with("[[:1 :1000 :2 :1 A "), "{clean}");
+    reply(
+        "for _, key in pairs(KEYS) do redis.call('set', key, cjson.encode({math.floor(1.5), key:find('n')})) end",
+    );
+    assert_eq!(interpreter::compiled_count(), 2, "ordinary scripts share an interpreter");
+    let changes = [
+        "t.leak = 1",
+        "rawset(t, 'leak', 1)",
+        "table.insert(t, 1)",
+        "setmetatable(t, {__index = {leak = 1}})",
+        "getmetatable(t).__index = {leak = 1}",
+        "select(2, pairs(t)).leak = 1",
+        "error(setmetatable({}, {__tostring = function() rawset(t, 'leak', 1) return '' end}))",
+    ];
+    let tables = "_G getfenv(pcall) string table math os redis cjson cmsgpack bit '' KEYS ARGV".split(' ');
+    let others = [
+        "string.upper = nil",
+        "redis.setresp(3)",
+        "cjson.encode_max_depth(1)",
+        "math.randomseed(5)",
+        "setfenv(0, {})",
+        "setfenv(redis.call, {}) setfenv(1, {})",
+        "string.leak = 1 while true do end",
+        "local function f() return f() + 1 end pcall(f)",
+    ];
+    let sources = tables.flat_map(|table| changes.map(|change| format!("local t = {table} {change}")));
+    for source in sources.chain(others.map(String::from)) {
+        let first = ran_in(Some(1), &source).0;
+        assert_eq!(reply(PROBE), clean, "{source}");
+        assert_eq!(ran_in(Some(1), &source).0, first, "{source}");
+    }
+    assert_eq!(reply("function string.twice(s) return s .. s end return ('a'):twice()"), "aa");
 }
 
 proptest! {

@@ -1,47 +1,111 @@
-//! Rehearsals of this process that share a key go one after the other: side by side all but one would be in vain. Nothing but speed
-//! depends on it.
+//! Requests of one server that share a key wait in one queue. The first of them leads a round, and takes along those that fit.
+//!
+//! Only speed depends on this: rounds of different queues can overlap, like those of different replicas.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tokio::sync::OwnedMutexGuard;
-use tokio::time::{Instant, timeout_at};
+use tokio::sync::{OwnedMutexGuard, oneshot};
+use tokio::time::timeout;
 
-/// For more keys than these nobody queues.
+use super::attempt::{Attempt, Verdict};
+use crate::redis::outcome::Refusal;
+
+/// A request's further keys do not choose its queue.
 const KEYS_MAX: usize = 8;
-/// Who has waited so long goes ahead.
-const PATIENCE: Duration = Duration::from_secs(1);
+/// After this wait, a request leads a round although the previous one has not ended.
+const WAIT_MAX: Duration = Duration::from_secs(1);
+/// Waiting requests that a round considers at a time.
+const CANDIDATES_MAX: usize = 256;
 
-type Queue = tokio::sync::Mutex<Key>;
+pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
 
-static QUEUES: Mutex<BTreeMap<Vec<u8>, Weak<Queue>>> = Mutex::new(BTreeMap::new());
+#[derive(Default)]
+struct Queue {
+    waiting: Mutex<Vec<(Arc<Attempt>, oneshot::Sender<Verdict>)>>,
+    lead: Arc<tokio::sync::Mutex<()>>,
+}
 
-/// What a queue is for; it goes with the last one who stands in it.
-pub struct Key(Vec<u8>);
+/// A key's queue, and how many requests have that key.
+type Entry = (Arc<Queue>, usize);
 
-impl Drop for Key {
+#[derive(Default)]
+pub struct Queues(Mutex<HashMap<Vec<u8>, Entry>>);
+
+impl Queues {
+    pub fn enter<'a>(&'a self, attempt: &'a Arc<Attempt>) -> Ticket<'a> {
+        let mut by_key = lock(&self.0);
+        let busiest = keys(attempt).filter_map(|key| by_key.get(key)).max_by_key(|(_, count)| *count);
+        let queue = busiest.map_or_else(Arc::default, |(queue, _)| Arc::clone(queue));
+        for key in keys(attempt) {
+            by_key.entry(key.clone()).or_insert_with(|| (Arc::clone(&queue), 0)).1 += 1;
+        }
+        Ticket { queues: self, queue, attempt, lead: None }
+    }
+}
+
+/// A request without an op conflicts with nothing.
+fn keys(attempt: &Attempt) -> impl Iterator<Item = &Vec<u8>> {
+    attempt.needs.keys.iter().take(if attempt.needs.op { KEYS_MAX } else { 0 })
+}
+
+/// An attempt's place in a queue.
+pub struct Ticket<'a> {
+    queues: &'a Queues,
+    queue: Arc<Queue>,
+    attempt: &'a Arc<Attempt>,
+    lead: Option<OwnedMutexGuard<()>>,
+}
+
+impl Ticket<'_> {
+    /// Returns the verdict of a round that took the attempt along, or `None` when it is to lead one.
+    pub async fn wait(&mut self) -> Option<Verdict> {
+        let (sender, mut verdict) = oneshot::channel();
+        lock(&self.queue.waiting).push((Arc::clone(self.attempt), sender));
+        let lost = |_| Verdict::Failed(Refusal::Plain("UNKNOWN the request was interrupted"));
+        let lead = tokio::select! {
+            biased;
+            verdict = &mut verdict => return Some(verdict.unwrap_or_else(lost)),
+            lead = timeout(WAIT_MAX, Arc::clone(&self.queue.lead).lock_owned()) => lead.ok(),
+        };
+        if lock(&self.queue.waiting)
+            .extract_if(.., |(other, _)| Arc::ptr_eq(other, self.attempt))
+            .next()
+            .is_some()
+        {
+            self.lead = lead;
+            return None;
+        }
+        drop(lead);
+        Some(verdict.await.unwrap_or_else(lost))
+    }
+
+    /// Removes the waiting attempts that `accept` takes, and returns where to send their verdicts.
+    pub fn take(&self, mut accept: impl FnMut(&Arc<Attempt>) -> bool) -> Vec<oneshot::Sender<Verdict>> {
+        let mut waiting = lock(&self.queue.waiting);
+        let candidates = ..waiting.len().min(CANDIDATES_MAX);
+        waiting.extract_if(candidates, |(attempt, _)| accept(attempt)).map(|(_, sender)| sender).collect()
+    }
+
+    /// Lets the next round start before this one ends.
+    pub fn step_aside(&mut self) {
+        self.lead = None;
+    }
+}
+
+impl Drop for Ticket<'_> {
     fn drop(&mut self) {
-        QUEUES.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.0);
+        let mut by_key = lock(&self.queues.0);
+        for key in keys(self.attempt) {
+            match by_key.get_mut(key) {
+                Some((_, count @ 2..)) => *count -= 1,
+                _ => drop(by_key.remove(key)),
+            }
+        }
     }
-}
-
-fn queue_for(key: &[u8]) -> Arc<Queue> {
-    let mut queues = QUEUES.lock().unwrap_or_else(PoisonError::into_inner);
-    queues.get(key).and_then(Weak::upgrade).unwrap_or_else(|| {
-        let queue = Arc::new(Queue::new(Key(key.to_vec())));
-        queues.insert(key.to_vec(), Arc::downgrade(&queue));
-        queue
-    })
-}
-
-/// Waits for those who came before. Everybody queues in the order of the keys, so no two wait for each other.
-pub async fn wait_for(keys: &BTreeSet<Vec<u8>>) -> Vec<OwnedMutexGuard<Key>> {
-    let (until, mut held) = (Instant::now() + PATIENCE, Vec::new());
-    for key in keys.iter().take(KEYS_MAX) {
-        held.extend(timeout_at(until, queue_for(key).lock_owned()).await);
-    }
-    held
 }
 
 #[cfg(test)]
@@ -50,11 +114,20 @@ mod tests {
 
     #[tokio::test]
     async fn only_who_shares_a_key_waits_and_nothing_stays() {
-        let keys = |names: &[&str]| names.iter().map(|name| name.as_bytes().to_vec()).collect();
-        let first = wait_for(&keys(&["a", "b"])).await;
-        assert_eq!(wait_for(&keys(&["c"])).await.len(), 1);
-        assert_eq!(wait_for(&keys(&["b"])).await.len(), 0, "it goes ahead in the end");
-        drop(first);
-        assert!(QUEUES.lock().unwrap().is_empty());
+        let attempts = ["ab", "c", "b", "a"].map(|keys| {
+            let mut attempt = Attempt::new(Vec::new(), Default::default(), Default::default());
+            (attempt.needs.keys, attempt.needs.op) = (keys.bytes().map(|key| vec![key]).collect(), true);
+            Arc::new(attempt)
+        });
+        let queues = Queues::default();
+        let mut tickets = attempts.each_ref().map(|attempt| queues.enter(attempt));
+        let [first, unrelated, taken, late] = &mut tickets;
+        assert!(first.wait().await.is_none() && first.lead.is_some());
+        assert!(unrelated.wait().await.is_none() && unrelated.lead.is_some());
+        let round = async { first.take(|_| true).remove(0).send(Verdict::Deferred).unwrap() };
+        assert_eq!(tokio::join!(taken.wait(), round).0, Some(Verdict::Deferred));
+        assert!(late.wait().await.is_none() && late.lead.is_none(), "it goes ahead in the end");
+        drop(tickets);
+        assert!(lock(&queues.0).is_empty());
     }
 }

@@ -1,0 +1,95 @@
+//! Each worker thread keeps an interpreter, with the scripts that it has compiled.
+//!
+//! A script cannot leave anything in it: `prelude.lua` reports every access that could change shared state, and the interpreter is then
+//! discarded.
+
+use std::cell::{Cell, RefCell};
+use std::collections::hash_map::{Entry, HashMap};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use mlua::{Function, HookTriggers, Lua, LuaOptions, StdLib, VmState};
+
+use super::library::{self, Context};
+use super::values::{from_lua, sequence, text};
+use super::{Budget, MEMORY_BYTES, Script, budget, compile, too_large};
+use crate::redis::outcome::Refusal;
+use crate::redis::sandbox::Sandbox;
+use crate::redis::wire::Reply;
+
+/// How often the budget is looked at, in instructions of Lua.
+const LOOK_EVERY: u32 = 200;
+/// An interpreter that has grown beyond one of these is discarded.
+const IDLE_BYTES_MAX: usize = 2 << 20;
+const COMPILED_MAX: usize = 64;
+
+thread_local! {
+    static IDLE: Cell<Option<Interpreter>> = const { Cell::new(None) };
+}
+
+struct Interpreter {
+    compiled: HashMap<Arc<[u8]>, Function>,
+    /// The function of the prelude that runs a script.
+    entry: Function,
+    context: Rc<RefCell<Context>>,
+    lua: Lua,
+}
+
+pub fn execute(
+    script: &Script,
+    sandbox: &mut Sandbox,
+    budget: &Budget,
+) -> mlua::Result<Result<Reply, Refusal>> {
+    let mut interpreter = IDLE.take().map_or_else(Interpreter::new, Ok)?;
+    interpreter.context.replace(Context { sandbox: std::mem::take(sandbox), budget: budget.clone() });
+    let called = interpreter.call(script, budget.clone());
+    *sandbox = std::mem::take(&mut interpreter.context.borrow_mut().sandbox);
+    let (reply, is_tainted) = called?;
+    if !is_tainted
+        && interpreter.lua.used_memory() <= IDLE_BYTES_MAX
+        && interpreter.compiled.len() <= COMPILED_MAX
+    {
+        IDLE.set(Some(interpreter));
+    }
+    Ok(reply)
+}
+
+impl Interpreter {
+    fn new() -> mlua::Result<Self> {
+        let lua = Lua::new_with(StdLib::TABLE | StdLib::STRING | StdLib::MATH, LuaOptions::default())?;
+        let context = Rc::default();
+        let entry = library::open(&lua, &context)?;
+        lua.set_memory_limit(MEMORY_BYTES + IDLE_BYTES_MAX)?;
+        Ok(Self { compiled: HashMap::new(), entry, context, lua })
+    }
+
+    /// Returns the reply, and whether the script may have changed the interpreter.
+    fn call(&mut self, script: &Script, budget: Budget) -> mlua::Result<(Result<Reply, Refusal>, bool)> {
+        let Self { compiled, entry, lua, .. } = self;
+        let main = match compiled.entry(Arc::clone(&script.source)) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(new) => new.insert(compile(lua, &script.source)?),
+        };
+        let (keys, arguments) = (sequence(lua, &script.keys, text)?, sequence(lua, &script.arguments, text)?);
+        // This also restarts the count of instructions.
+        lua.set_hook(HookTriggers::new().every_nth_instruction(LOOK_EVERY), move |lua, _| {
+            if budget.spend(LOOK_EVERY.into()).is_ok() {
+                return Ok(VmState::Continue);
+            }
+            // Whatever catches that ends at its next instruction.
+            lua.set_hook(HookTriggers::new().every_nth_instruction(1), |_, _| Err(budget::over()))?;
+            Err(budget::over())
+        })?;
+        let (result, lacked_memory, is_tainted): (_, bool, bool) = entry.call((&*main, keys, arguments))?;
+        Ok(if lacked_memory { (Err(too_large()), true) } else { (from_lua(&result), is_tainted) })
+    }
+}
+
+/// How many scripts this thread's interpreter has compiled; 0 if it was discarded.
+#[cfg(test)]
+pub fn compiled_count() -> usize {
+    let idle = IDLE.take();
+    let count = idle.as_ref().map_or(0, |interpreter| interpreter.compiled.len());
+    IDLE.set(idle);
+    count
+}

@@ -1,0 +1,177 @@
+//! One attempt to execute a request, and how the attempts of a round run in its sandbox.
+
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use super::step::Step;
+use crate::redis::lua::Budget;
+use crate::redis::outcome::Refusal;
+use crate::redis::presence::Presence;
+use crate::redis::sandbox::{Needs, Sandbox};
+use crate::redis::wire::Reply;
+use crate::store::Watched;
+
+/// What all replies of a request may take.
+const REPLIES_BYTES: usize = 16 << 20;
+/// A request with more keys has a round to itself.
+const SHARED_KEYS_MAX: usize = 16;
+/// After this many conflicts, a request shares rounds only with those that have the same keys, and thus the same conflicts.
+const SHARED_CONFLICTS_MAX: u32 = 2;
+/// A round starts no further attempt after this time, or with this many bytes of replies.
+const ROUND_TIME: Duration = Duration::from_millis(20);
+const ROUND_REPLIES_BYTES: usize = 1 << 20;
+
+/// A request, and what its earlier attempts found out.
+#[derive(Clone, Debug)]
+pub struct Attempt {
+    pub steps: Arc<[Step]>,
+    pub has_script: bool,
+    /// By its client.
+    pub watched: Watched,
+    pub client: Presence,
+    pub since: Instant,
+    pub needs: Needs,
+    pub conflicts: u32,
+    /// Of the last round that ended in a conflict.
+    pub last_duration: Duration,
+    pub runs_alone: bool,
+    /// From its first op, so that keys which it chooses at random are the same in the next run.
+    seed: OnceLock<u64>,
+}
+
+/// How an attempt ended. After all but the first two, nothing was applied and the request tries again.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Verdict {
+    Done(Vec<Reply>),
+    Failed(Refusal),
+    /// It accessed something that was not copied.
+    Needs(Needs),
+    /// A key changed during its round, which took this long.
+    Conflict(Duration),
+    /// It does not fit a shared round.
+    RunAlone,
+    /// The round ended before its turn.
+    Deferred,
+}
+
+impl Attempt {
+    pub fn new(steps: Vec<Step>, watched: Watched, client: Presence) -> Self {
+        let mut needs = Needs { op: !watched.is_empty(), ..Needs::default() };
+        steps.iter().for_each(|step| step.announce(&mut needs));
+        Self {
+            has_script: steps.iter().any(|step| matches!(step, Step::Script(_) | Step::Compile(_))),
+            steps: steps.into(),
+            runs_alone: !watched.is_empty(),
+            watched,
+            client,
+            since: Instant::now(),
+            needs,
+            conflicts: 0,
+            last_duration: Duration::ZERO,
+            seed: OnceLock::new(),
+        }
+    }
+
+    pub fn may_share_with(&self, other: &Self) -> bool {
+        let may_share = |attempt: &Self| {
+            !attempt.runs_alone
+                && attempt.needs.listings.is_empty()
+                && attempt.needs.keys.len() <= SHARED_KEYS_MAX
+        };
+        may_share(self)
+            && may_share(other)
+            && self.has_script == other.has_script
+            && (self.conflicts.max(other.conflicts) < SHARED_CONFLICTS_MAX
+                || self.needs.keys == other.needs.keys)
+    }
+
+    fn run(&self, sandbox: &mut Sandbox, budget: &Budget) -> Result<Vec<Reply>, Refusal> {
+        let mut bytes = 0;
+        let replies = self.steps.iter().map(|step| {
+            let reply = step.run(sandbox, budget)?;
+            budget.spend(0)?;
+            sandbox.check_size()?;
+            bytes += reply.bytes();
+            if bytes > REPLIES_BYTES {
+                return Err(Refusal::beyond(format_args!("return {REPLIES_BYTES} bytes")));
+            }
+            Ok(reply)
+        });
+        replies.collect()
+    }
+}
+
+/// What the attempts of a round came to. A `Done` holds only once the effects are committed.
+pub struct Ran {
+    pub verdicts: Vec<Verdict>,
+    pub effects: Vec<Vec<u8>>,
+}
+
+/// Runs the attempts in order. Each sees the writes of the earlier ones that are done; the others leave no trace.
+pub fn run_all(attempts: &[Arc<Attempt>], mut sandbox: Sandbox, seed: Option<u64>) -> Result<Ran, Refusal> {
+    let (is_shared, start, mut bytes) = (attempts.len() > 1, Instant::now(), 0);
+    let mut seeds = seed.map(fastrand::Rng::with_seed);
+    let mut verdicts = Vec::with_capacity(attempts.len());
+    for attempt in attempts {
+        if attempt.client.has_left(start.saturating_duration_since(attempt.since)) {
+            verdicts.push(Verdict::Failed(Refusal::Plain(
+                "TRYAGAIN the client has disconnected; nothing was applied",
+            )));
+            continue;
+        }
+        sandbox.begin_request(
+            seeds.as_mut().map(|seeds| *attempt.seed.get_or_init(|| seeds.u64(..))),
+            is_shared,
+        );
+        let replies = attempt.run(&mut sandbox, &if is_shared { Budget::short() } else { Budget::default() });
+        let verdict = match (sandbox.take_needs(), replies) {
+            // It may have exceeded a limit for lack of them.
+            (Some(needs), _) => Verdict::Needs(needs),
+            (None, Ok(replies)) => Verdict::Done(replies),
+            (None, Err(_)) if is_shared => Verdict::RunAlone,
+            (None, Err(refusal)) => Verdict::Failed(refusal),
+        };
+        match &verdict {
+            Verdict::Done(replies) => {
+                bytes += replies.iter().map(Reply::bytes).sum::<usize>();
+                sandbox.keep_request();
+            }
+            _ => sandbox.undo_request(),
+        }
+        verdicts.push(verdict);
+        if bytes > ROUND_REPLIES_BYTES || start.elapsed() > ROUND_TIME {
+            break;
+        }
+    }
+    verdicts.resize(attempts.len(), Verdict::Deferred);
+    Ok(Ran { verdicts, effects: sandbox.effects()? })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Shutdown;
+    use std::os::fd::AsRawFd;
+    use std::os::unix::net::UnixStream;
+
+    use super::*;
+    use crate::redis::catalog::find;
+
+    #[test]
+    fn a_request_is_skipped_only_if_it_has_stalled_and_its_client_has_left() {
+        let (server, client) = UnixStream::pair().unwrap();
+        let writes = |since| {
+            let rest: &[&[u8]] = &[b"k", b"v"];
+            let steps = vec![Step::request(0, find("set", rest).unwrap(), rest)];
+            let attempt = Attempt {
+                since,
+                ..Attempt::new(steps, Watched::default(), Presence::new(server.as_raw_fd()))
+            };
+            !run_all(&[Arc::new(attempt)], Sandbox::default(), Some(1)).unwrap().effects.is_empty()
+        };
+        let (stalled, fresh) =
+            (Instant::now() - Duration::from_secs(1), Instant::now() + Duration::from_secs(60));
+        assert!(writes(stalled));
+        client.shutdown(Shutdown::Write).unwrap();
+        assert!(writes(fresh) && !writes(stalled));
+    }
+}

@@ -1,0 +1,365 @@
+//! A round watches and copies keys, runs one or more attempts on them, and commits their effects as one op.
+//!
+//! Every attempt joins before the op that watches, and gets its reply after the commit. All of them therefore take effect, in order, at
+//! the commit, or at the copy if they wrote nothing. The session of the leading connection makes the commit exactly-once.
+//!
+//! From protocol version 3, contending rounds of all replicas take turns by reserving their keys.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
+use tokio::time::{sleep, timeout};
+
+use super::attempt::{Attempt, Ran, Verdict, run_all};
+use super::copies;
+use super::queue::{Queues, Ticket, lock};
+use crate::redis::keys;
+use crate::redis::outcome::{Refusal, TOO_NEW};
+use crate::redis::pipeline::Pipeline;
+use crate::redis::sandbox::{Needs, Sandbox};
+use crate::store::databases::name_of;
+use crate::store::scripting::{FINISH_HEADER_BYTES, Reserve, ScriptCommand, listing_name};
+use crate::store::session::random_id;
+use crate::store::{Command, Failure, KvStore, Outcome, READ_RESULT_BYTES_MAX, Strings, Watched};
+
+const ATTEMPTS_MAX: usize = 256;
+/// So many commands take less time than waking another thread.
+const FEW_STEPS: usize = 8;
+/// How long a round waits for a worker.
+const WORKER_WAIT: Duration = Duration::from_secs(10);
+/// How long a round may keep others waiting, besides its round trips.
+const LEASE: Duration = Duration::from_millis(100);
+/// A request that lost to others after at most this time gets twice its time in addition.
+const SLOW_ROUND_MAX: Duration = Duration::from_millis(500);
+/// Leases run in cluster time, which stands still after clocks step back. A round therefore waits no longer than this.
+const PREEMPT_AFTER: Duration = Duration::from_secs(3);
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(10);
+/// How often a group below protocol version 3 is checked for an upgrade.
+const VERSION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Rounds at a time, which bounds memory and threads. Those without a script do not wait for scripts.
+static SCRIPTS: Semaphore = Semaphore::const_new(8);
+static OTHERS: Semaphore = Semaphore::const_new(16);
+
+type Worker = SemaphorePermit<'static>;
+
+/// What the rounds of one server share.
+#[derive(Default)]
+pub struct Scheduler {
+    queues: Queues,
+    /// Whether the group has protocol version 3, and when it said so.
+    has_version_3: Mutex<Option<(bool, Instant)>>,
+    /// Of the latest op that began a round.
+    round_trip: Mutex<Duration>,
+}
+
+impl Scheduler {
+    /// Executes an attempt in its own round or in that of another connection.
+    pub(super) async fn execute(&self, pipeline: &mut Pipeline, attempt: &Arc<Attempt>) -> Verdict {
+        let mut ticket = self.queues.enter(attempt);
+        if let Some(verdict) = ticket.wait().await {
+            return verdict;
+        }
+        let round = Round {
+            scheduler: self,
+            pipeline,
+            ticket,
+            attempts: vec![Arc::clone(attempt)],
+            senders: Vec::new(),
+            needs: attempt.needs.clone(),
+            watched: attempt.watched.clone(),
+            has_version_3: false,
+            reservation: None,
+        };
+        Box::pin(round.lead()).await
+    }
+
+    async fn has_version_3(&self, pipeline: &mut Pipeline) -> Result<bool, Refusal> {
+        let known =
+            lock(&self.has_version_3).filter(|(has, at)| *has || at.elapsed() < VERSION_CHECK_INTERVAL);
+        if let Some((has, _)) = known {
+            return Ok(has);
+        }
+        let has = pipeline.has_version_3().await?;
+        *lock(&self.has_version_3) = Some((has, Instant::now()));
+        Ok(has)
+    }
+}
+
+struct Round<'a> {
+    scheduler: &'a Scheduler,
+    pipeline: &'a mut Pipeline,
+    ticket: Ticket<'a>,
+    /// The first is that of the leading connection.
+    attempts: Vec<Arc<Attempt>>,
+    /// For the verdicts of the others.
+    senders: Vec<oneshot::Sender<Verdict>>,
+    needs: Needs,
+    watched: Watched,
+    has_version_3: bool,
+    /// The ID under which it has reserved keys.
+    reservation: Option<u64>,
+}
+
+/// What the op that begins a round returns, if the round needs one.
+#[derive(Default)]
+struct Begun {
+    turn: Option<u64>,
+    copies: Option<KvStore>,
+}
+
+impl Round<'_> {
+    async fn lead(mut self) -> Verdict {
+        let verdicts = match self.execute().await {
+            Ok(verdicts) => verdicts,
+            Err(refusal) => vec![self.fail(refusal.before_commit()); self.attempts.len()],
+        };
+        self.pipeline.share_with(Vec::new());
+        let mut verdicts = verdicts.into_iter();
+        let own = verdicts.next().expect("each attempt has a verdict");
+        for (sender, verdict) in self.senders.drain(..).zip(verdicts) {
+            // The receiver is gone only if the server is stopping.
+            let _ = sender.send(verdict);
+        }
+        if self.reservation.is_some() {
+            // If this fails, the lease expires.
+            let _ = self.commit(&[], &[]).await;
+        }
+        own
+    }
+
+    /// A shared round can exceed a limit that most of its requests would not.
+    fn fail(&mut self, refusal: Refusal) -> Verdict {
+        if refusal.is_unavailable() {
+            self.reservation = None;
+        } else if self.attempts.len() > 1 {
+            return Verdict::RunAlone;
+        }
+        Verdict::Failed(refusal)
+    }
+
+    async fn execute(&mut self) -> Result<Vec<Verdict>, Refusal> {
+        let (worker, begun) = self.begin().await?;
+        let (start, turn) = (Instant::now(), begun.turn);
+        let (sandbox, is_snapshot) = self.copy(begun.copies).await?;
+        if !is_snapshot && !self.needs.op {
+            // Only a watch can show that several reads saw the same state.
+            return Ok(vec![Verdict::Needs(Needs { op: true, ..Needs::default() })]);
+        }
+        let seed = turn.map(|turn| turn.rotate_left(42) ^ sandbox.clock_ms());
+        let Ran { mut verdicts, effects } = self.run(sandbox, seed, worker).await?;
+        let is_done = |verdict: &Verdict| matches!(verdict, Verdict::Done(_));
+        let committed = if !effects.is_empty() {
+            self.commit(&self.watched.bytes(), &effects).await
+        } else if (is_snapshot && self.attempts[0].watched.is_empty()) || !verdicts.iter().any(is_done) {
+            Ok(true)
+        } else {
+            is_unchanged(self.pipeline, &self.watched).await
+        };
+        let instead = match committed {
+            Ok(true) => return Ok(verdicts),
+            Ok(false) => Verdict::Conflict(start.elapsed()),
+            Err(refusal) => self.fail(refusal),
+        };
+        verdicts
+            .iter_mut()
+            .filter(|verdict| is_done(verdict))
+            .for_each(|verdict| verdict.clone_from(&instead));
+        Ok(verdicts)
+    }
+
+    /// Waits for the round's turn, and watches its keys. A waiting round holds neither copies nor a worker.
+    async fn begin(&mut self) -> Result<(Worker, Begun), Refusal> {
+        self.has_version_3 = self.needs.op && self.scheduler.has_version_3(self.pipeline).await?;
+        let (workers, since) = (if self.attempts[0].has_script { &SCRIPTS } else { &OTHERS }, Instant::now());
+        loop {
+            let Ok(Ok(worker)) = timeout(WORKER_WAIT, workers.acquire()).await else {
+                return Err(Refusal::Plain(
+                    "BUSY all script workers are running slow scripts; nothing was applied",
+                ));
+            };
+            if !self.needs.op {
+                return Ok((worker, Begun::default()));
+            }
+            self.take_waiting();
+            let sent = Instant::now();
+            let begun = self.try_begin(sent - since).await?;
+            let round_trip = sent.elapsed();
+            *lock(&self.scheduler.round_trip) = round_trip.min(SLOW_ROUND_MAX);
+            if let Some(begun) = begun {
+                return Ok((worker, begun));
+            }
+            drop(worker);
+            // Most waits are shorter than the timer's resolution.
+            let pause = (since.elapsed() / 4).min(POLL_INTERVAL_MAX).saturating_sub(round_trip);
+            if pause.as_millis() > 0 {
+                sleep(pause).await;
+            }
+        }
+    }
+
+    fn take_waiting(&mut self) {
+        let Self { ticket, attempts, needs, senders, pipeline, .. } = self;
+        senders.extend(ticket.take(|other| {
+            let fits = attempts.len() < ATTEMPTS_MAX
+                && needs.keys.len() + other.needs.keys.len() <= copies::KEYS_AT_ONCE
+                && attempts[0].may_share_with(other);
+            if fits {
+                needs.extend(&other.needs);
+                attempts.push(Arc::clone(other));
+            }
+            fits
+        }));
+        pipeline.share_with(attempts[1..].iter().map(|attempt| attempt.client.clone()).collect());
+    }
+
+    /// `None` if another round has reserved a key.
+    async fn try_begin(&mut self, waited: Duration) -> Result<Option<Begun>, Refusal> {
+        let listings = self.needs.listings.iter().map(|(database, pattern)| match self.has_version_3 {
+            true => listing_name(*database, pattern),
+            false => name_of(*database).to_vec(),
+        });
+        let listings: Vec<_> = listings.collect();
+        let names: Vec<&[u8]> = self.needs.keys.iter().chain(&listings).map(Vec::as_slice).collect();
+        let round = self.reservation.unwrap_or_else(random_id);
+        let reserve = match &self.attempts[..] {
+            _ if waited > PREEMPT_AFTER => Reserve::Preempt,
+            [only] if only.conflicts == 0 => Reserve::IfContended,
+            _ => Reserve::Always,
+        };
+        let lease_ms = (self.run_time() + 2 * *lock(&self.scheduler.round_trip)).as_millis() as u16;
+        let begin =
+            ScriptCommand::Begin { round, reserve, lease_ms, names: Strings::new(&names) }.encoded()?;
+        let bytes_max = self.pipeline.command_bytes_max();
+        if begin.len() > bytes_max {
+            return Err(Refusal::beyond(format_args!(
+                "read or delete keys whose names take {bytes_max} bytes"
+            )));
+        }
+        if !self.has_version_3 {
+            let turn = watch(self.pipeline, &names, &mut self.watched).await?;
+            return Ok(Some(Begun { turn: Some(turn), copies: None }));
+        }
+        let result = self.pipeline.ask_encoded(&begin).await?;
+        self.reservation = Some(round);
+        if Outcome::parse(&result)? == Outcome::Absent {
+            return Ok(None);
+        }
+        let mut results = copies::outcomes(&result)?;
+        let (Some(Outcome::Integer(turn)), Some(Outcome::Integer(is_reserved))) =
+            (results.next(), results.next())
+        else {
+            return Err(Refusal::Plain(TOO_NEW));
+        };
+        self.reservation.take_if(|_| is_reserved == 0);
+        self.watched.add(&names, turn as u64);
+        let (mut store, keys) = (KvStore::default(), &names[..self.needs.keys.len()]);
+        let (copied, _) = copies::insert(&mut store, keys, results)?;
+        Ok(Some(Begun { turn: Some(turn as u64), copies: (copied == keys.len()).then_some(store) }))
+    }
+
+    /// How long other rounds wait for this one to run.
+    fn run_time(&self) -> Duration {
+        let last = self.attempts[0].last_duration;
+        if last <= SLOW_ROUND_MAX { LEASE + 2 * last } else { LEASE }
+    }
+
+    /// Returns a sandbox with what the round needs, and whether all of that was read at one instant.
+    async fn copy(&mut self, copies: Option<KvStore>) -> Result<(Sandbox, bool), Refusal> {
+        let Self { pipeline, needs, .. } = self;
+        if needs.keys.is_empty() && !needs.op {
+            return Ok((Sandbox::default(), true));
+        }
+        let mut listings = BTreeMap::new();
+        for listing @ (database, pattern) in &needs.listings {
+            let too_many = || {
+                Refusal::beyond(format_args!(
+                    "list, count or choose among {READ_RESULT_BYTES_MAX} bytes of keys"
+                ))
+            };
+            listings.insert(
+                listing.clone(),
+                keys::all(pipeline, *database, pattern).await?.ok_or_else(too_many)?,
+            );
+        }
+        let (store, at_once) = match copies.filter(|_| listings.is_empty()) {
+            Some(store) => (store, true),
+            None => copies::of(pipeline, &needs.keys.iter().map(Vec::as_slice).collect::<Vec<_>>()).await?,
+        };
+        Ok((Sandbox::new(store, needs.keys.clone(), listings), at_once && needs.listings.is_empty()))
+    }
+
+    async fn run(&mut self, sandbox: Sandbox, seed: Option<u64>, worker: Worker) -> Result<Ran, Refusal> {
+        let attempts = self.attempts.clone();
+        if !attempts[0].has_script
+            && attempts.iter().map(|attempt| attempt.steps.len()).sum::<usize>() <= FEW_STEPS
+        {
+            return run_all(&attempts, sandbox, seed);
+        }
+        let mut thread = tokio::task::spawn_blocking(move || {
+            let _worker = worker;
+            run_all(&attempts, sandbox, seed)
+        });
+        let ran = match timeout(self.run_time(), &mut thread).await {
+            Ok(ran) => ran,
+            // A few instructions can copy so much that the budget stops a script too late.
+            Err(_) if self.attempts.len() > 1 => {
+                return Ok(Ran {
+                    verdicts: vec![Verdict::RunAlone; self.attempts.len()],
+                    effects: Vec::new(),
+                });
+            }
+            Err(_) => {
+                self.ticket.step_aside();
+                thread.await
+            }
+        };
+        ran.unwrap_or(Err(Refusal::Plain("ERR the script failed; nothing was applied")))
+    }
+
+    /// Releases the reservation, and applies the effects unless a watched key has changed. Returns whether they were applied.
+    async fn commit(&mut self, watched: &[u8], effects: &[Vec<u8>]) -> Result<bool, Refusal> {
+        let effects: Vec<&[u8]> = effects.iter().map(Vec::as_slice).collect();
+        let mut command = Command::Commit { watched, commands: Strings::new(&effects) }.encoded()?;
+        let bytes_max = self.pipeline.command_bytes_max();
+        if command.len() + FINISH_HEADER_BYTES > bytes_max {
+            return Err(Refusal::beyond(format_args!(
+                "write {bytes_max} bytes, including the names of deleted keys"
+            )));
+        }
+        if self.has_version_3 {
+            command =
+                ScriptCommand::Finish { round: self.reservation.unwrap_or(0), commit: &command }.encoded()?;
+        }
+        let result = self.pipeline.ask_encoded(&command).await?;
+        self.reservation = None;
+        was_applied(&result)
+    }
+}
+
+/// Has the group watch these keys from now on, and adds them; returns the turn.
+pub async fn watch(pipeline: &mut Pipeline, keys: &[&[u8]], watched: &mut Watched) -> Result<u64, Refusal> {
+    let turn = pipeline.ask(&Command::Watch { keys: Strings::new(keys) }).await?;
+    let Ok(Outcome::Integer(turn)) = Outcome::parse(&turn) else { return Err(Refusal::Plain(TOO_NEW)) };
+    watched.add(keys, turn as u64);
+    Ok(turn as u64)
+}
+
+pub async fn is_unchanged(pipeline: &mut Pipeline, watched: &Watched) -> Result<bool, Refusal> {
+    was_applied(
+        &pipeline
+            .ask(&Command::IfUnchanged { watched: &watched.bytes(), commands: Strings::new(&[]) })
+            .await?,
+    )
+}
+
+fn was_applied(result: &[u8]) -> Result<bool, Refusal> {
+    match Outcome::parse(result) {
+        Ok(Outcome::Done | Outcome::Results(_)) => Ok(true),
+        Ok(Outcome::Absent) => Ok(false),
+        Ok(Outcome::Failure(failure @ Failure::OutOfMemory)) => Err(Refusal::Said(format!("OOM {failure}"))),
+        _ => Err(Refusal::Plain(TOO_NEW)),
+    }
+}
