@@ -171,6 +171,14 @@ def redis(series: Series) -> Rows:
         yield [*setting, *comparison(runs.where(system="redis"), runs.where(system="mtu-1500"))]
 
 
+def limiters(series: Series) -> Rows:
+    yield ["durability", "script", "scripts/s", "versus 0.1.1", "versus Redis", "longest wait, ms", "in 0.1.1, ms"]
+    for setting, runs in series.runs("scripts-limiters").group_by("durability", "script"):
+        new, old, server = (runs.where(system=system) for system in ["new", "old", "redis"])
+        waits = (number(max(each.samples("longest_wait_ms").values())) for each in [new, old])
+        yield [*setting, median(new), ratio(new, old), ratio(new, server), *waits]
+
+
 # Marker name: the table, if there is one, and the steps whose commands follow it.
 TABLES: dict[str, tuple[Callable[[Series], Rows] | None, list[str]]] = {
     "build": (build, []),
@@ -191,6 +199,7 @@ TABLES: dict[str, tuple[Callable[[Series], Rows] | None, list[str]]] = {
     "adapters-omnipaxos": (omnipaxos, ["adapters-omnipaxos"]),
     "etcd": (etcd, ["etcd"]),
     "redis": (redis, ["redis"]),
+    "scripts-limiters": (limiters, ["scripts-limiters"]),
     "links-matrix": (matrix.links, matrix.LINK_STEPS),
     "peers-matrix": (matrix.peers, []),
     "peers-disk": (matrix.raw_disk, matrix.PEER_STEPS),
