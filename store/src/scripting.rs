@@ -50,7 +50,7 @@ pub enum Reserve {
 #[derive(Copy, Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ScriptCommand<'a> {
-    /// Watches and reads keys. Returns `Absent` if an earlier round has reserved one: the round is then queued, and asks again.
+    /// Watches and reads keys. If earlier rounds have reserved one, returns their number as an `Integer`: the round is queued, and asks again.
     ///
     /// Otherwise returns `Results`: the turn of the watch, 1 if the round holds a reservation, the clock, and the results of `Get` and
     /// `ExpireTime` for as many names as fit.
@@ -195,8 +195,8 @@ impl KvStore {
                 reservations.expire(now_ms);
                 let until_ms = now_ms.saturating_add(lease_ms.into());
                 match reservations.request(round, reserve, until_ms, names.iter().map(hash)) {
-                    Some(is_reserved) => return self.begin(names, is_reserved, result),
-                    None => Outcome::Absent,
+                    Ok(is_reserved) => return self.begin(names, is_reserved, result),
+                    Err(ahead) => Outcome::Integer(ahead as i64),
                 }
             }
             Ok(ScriptCommand::Finish { round, commit }) => {

@@ -37,28 +37,29 @@ impl Reservation {
 pub struct Reservations(Vec<Reservation>);
 
 impl Reservations {
-    /// Queues a round or renews its lease. Returns `None` if it has to wait, or else whether it has to be released.
+    /// Queues a round or renews its lease. Returns whether it has to be released, or else how many rounds it has to wait for.
     pub fn request(
         &mut self,
         round: u64,
         reserve: Reserve,
         until_ms: u64,
         keys: impl Iterator<Item = u64>,
-    ) -> Option<bool> {
+    ) -> Result<bool, usize> {
         let mut new = Reservation { round, until_ms, keys: keys.take(KEYS_MAX).collect() };
         new.keys.sort_unstable();
         if reserve == Reserve::Preempt {
             self.0.retain(|other| !other.overlaps(&new));
         }
         let position = self.0.iter().position(|other| other.round == round);
-        let waits = self.0[..position.unwrap_or(self.0.len())].iter().any(|other| other.overlaps(&new));
+        let ahead =
+            self.0[..position.unwrap_or(self.0.len())].iter().filter(|other| other.overlaps(&new)).count();
         match position {
             Some(position) => self.0[position] = new,
-            None if !waits && reserve == Reserve::IfContended => return Some(false),
-            None if self.0.len() == ROUNDS_MAX => return Some(true),
+            None if ahead == 0 && reserve == Reserve::IfContended => return Ok(false),
+            None if self.0.len() == ROUNDS_MAX => return Ok(true),
             None => self.0.push(new),
         }
-        (!waits).then_some(true)
+        if ahead == 0 { Ok(true) } else { Err(ahead) }
     }
 
     pub fn release(&mut self, round: u64) {

@@ -36,6 +36,8 @@ const SLOW_ROUND_MAX: Duration = Duration::from_millis(500);
 /// Leases run in cluster time, which stands still after clocks step back. A round therefore waits no longer than this.
 const PREEMPT_AFTER: Duration = Duration::from_secs(3);
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(10);
+/// The runtime's timer is too coarse for shorter pauses.
+const TIMER_MIN: Duration = Duration::from_millis(2);
 /// How often a group below protocol version 3 is checked for an upgrade.
 const VERSION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -53,6 +55,8 @@ pub struct Scheduler {
     has_version_3: Mutex<Option<(bool, Instant)>>,
     /// Of the latest op that began a round.
     round_trip: Mutex<Duration>,
+    /// A moving average of how long a round holds its reservation.
+    hold_time: Mutex<Duration>,
 }
 
 impl Scheduler {
@@ -142,7 +146,7 @@ impl Round<'_> {
 
     async fn execute(&mut self) -> Result<Vec<Verdict>, Refusal> {
         let (worker, begun) = self.begin().await?;
-        let (start, turn) = (Instant::now(), begun.turn);
+        let (start, turn, is_reserved) = (Instant::now(), begun.turn, self.reservation.is_some());
         let (sandbox, is_snapshot) = self.copy(begun.copies).await?;
         if !is_snapshot && !self.needs.op {
             // Only a watch can show that several reads saw the same state.
@@ -158,6 +162,10 @@ impl Round<'_> {
         } else {
             is_unchanged(self.pipeline, &self.watched).await
         };
+        if is_reserved {
+            let mut average = lock(&self.scheduler.hold_time);
+            *average = (*average * 7 + start.elapsed().min(POLL_INTERVAL_MAX)) / 8;
+        }
         let instead = match committed {
             Ok(true) => return Ok(verdicts),
             Ok(false) => Verdict::Conflict(start.elapsed()),
@@ -170,7 +178,7 @@ impl Round<'_> {
         Ok(verdicts)
     }
 
-    /// Waits for the round's turn, and watches its keys. A waiting round holds neither copies nor a worker.
+    /// Waits for the round's turn, and watches its keys.
     async fn begin(&mut self) -> Result<(Worker, Begun), Refusal> {
         self.has_version_3 = self.needs.op && self.scheduler.has_version_3(self.pipeline).await?;
         let (workers, since) = (if self.attempts[0].has_script { &SCRIPTS } else { &OTHERS }, Instant::now());
@@ -188,14 +196,18 @@ impl Round<'_> {
             let begun = self.try_begin(sent - since).await?;
             let round_trip = sent.elapsed();
             *lock(&self.scheduler.round_trip) = round_trip.min(SLOW_ROUND_MAX);
-            if let Some(begun) = begun {
-                return Ok((worker, begun));
-            }
-            drop(worker);
-            // Most waits are shorter than the timer's resolution.
-            let pause = (since.elapsed() / 4).min(POLL_INTERVAL_MAX).saturating_sub(round_trip);
-            if pause.as_millis() > 0 {
+            let ahead = match begun {
+                Ok(begun) => return Ok((worker, begun)),
+                Err(ahead) => f64::from(ahead),
+            };
+            // Each poll is an op, so the next one is timed for the expected turn. The first round ahead is half done on average.
+            let expected = lock(&self.scheduler.hold_time).mul_f64((ahead - 0.5).max(0.0));
+            let pause = expected.max(since.elapsed() / 8).min(POLL_INTERVAL_MAX).saturating_sub(round_trip);
+            if pause >= TIMER_MIN {
+                drop(worker);
                 sleep(pause).await;
+            } else if !pause.is_zero() {
+                let _ = tokio::task::spawn_blocking(move || std::thread::sleep(pause)).await;
             }
         }
     }
@@ -215,8 +227,8 @@ impl Round<'_> {
         pipeline.share_with(attempts[1..].iter().map(|attempt| attempt.client.clone()).collect());
     }
 
-    /// `None` if another round has reserved a key.
-    async fn try_begin(&mut self, waited: Duration) -> Result<Option<Begun>, Refusal> {
+    /// The inner error is the number of rounds that have reserved a key earlier.
+    async fn try_begin(&mut self, waited: Duration) -> Result<Result<Begun, u16>, Refusal> {
         let listings = self.needs.listings.iter().map(|(database, pattern)| match self.has_version_3 {
             true => listing_name(*database, pattern),
             false => name_of(*database).to_vec(),
@@ -240,12 +252,12 @@ impl Round<'_> {
         }
         if !self.has_version_3 {
             let turn = watch(self.pipeline, &names, &mut self.watched).await?;
-            return Ok(Some(Begun { turn: Some(turn), copies: None }));
+            return Ok(Ok(Begun { turn: Some(turn), copies: None }));
         }
         let result = self.pipeline.ask_encoded(&begin).await?;
         self.reservation = Some(round);
-        if Outcome::parse(&result)? == Outcome::Absent {
-            return Ok(None);
+        if let Outcome::Integer(ahead) = Outcome::parse(&result)? {
+            return Ok(Err(ahead as u16));
         }
         let mut results = copies::outcomes(&result)?;
         let (Some(Outcome::Integer(turn)), Some(Outcome::Integer(is_reserved))) =
@@ -257,7 +269,7 @@ impl Round<'_> {
         self.watched.add(&names, turn as u64);
         let (mut store, keys) = (KvStore::default(), &names[..self.needs.keys.len()]);
         let (copied, _) = copies::insert(&mut store, keys, results)?;
-        Ok(Some(Begun { turn: Some(turn as u64), copies: (copied == keys.len()).then_some(store) }))
+        Ok(Ok(Begun { turn: Some(turn as u64), copies: (copied == keys.len()).then_some(store) }))
     }
 
     /// How long other rounds wait for this one to run.
