@@ -16,6 +16,7 @@ use super::key::hash;
 use super::outcome::Results;
 use super::{Command, CommandError, Fields, KEPT_RESULT_BYTES_MAX, KvStore, Outcome, Strings, Watched};
 
+pub use self::reservations::KEYS_MAX as RESERVED_KEYS_MAX;
 pub use super::scan::cursor_of;
 pub use super::watches::patterns::listing_name;
 

@@ -80,14 +80,15 @@ pub async fn together(
 
 fn check_limits(attempt: &Attempt, searches: u32) -> Result<(), Refusal> {
     let Attempt { needs, conflicts, since, .. } = attempt;
+    let searches_max = if since.elapsed() > RETRY_TIME { SLOW_TRIES } else { SEARCHES };
     if needs.keys.len() > KEYS_MAX {
         Err(Refusal::beyond(format_args!("read or delete {KEYS_MAX} keys")))
     } else if needs.listings.len() > LISTINGS_MAX {
         Err(Refusal::beyond(format_args!("list keys by {LISTINGS_MAX} patterns")))
-    } else if !needs.listings.is_empty() && (*conflicts >= SLOW_TRIES || searches == SEARCHES) {
+    } else if !needs.listings.is_empty() && (*conflicts >= SLOW_TRIES || searches >= searches_max) {
         Err(Refusal::Said(format!(
             "TRYAGAIN concurrent writes changed the listed keys, and the limit of {} runs is reached; nothing was applied",
-            if searches == SEARCHES { SEARCHES } else { SLOW_TRIES }
+            if searches >= searches_max { searches_max } else { SLOW_TRIES }
         )))
     } else if searches == SEARCHES {
         Err(Refusal::beyond(format_args!("run {SEARCHES} times to find keys that are not declared in KEYS")))

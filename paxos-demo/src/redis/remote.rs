@@ -260,7 +260,11 @@ impl Remote {
             now = Instant::now();
             step = match heard {
                 Some(packet) => match session.on_packet(group, &packet, now) {
-                    Step::Done => return Ok(session.take_result(&packet)),
+                    Step::Done => {
+                        // The requests behind this one have stalled too.
+                        client.has_left(now.saturating_duration_since(session.started()));
+                        return Ok(session.take_result(&packet));
+                    }
                     step => step,
                 },
                 None => session.on_time(group, now),

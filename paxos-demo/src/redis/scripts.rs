@@ -102,7 +102,7 @@ async fn find(
 }
 
 /// SCRIPT LOAD, EXISTS and FLUSH.
-async fn manage(
+pub(super) async fn manage(
     scheduler: &Scheduler,
     pipeline: &mut Pipeline,
     scripts: &Scripts,

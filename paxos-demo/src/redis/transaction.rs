@@ -110,19 +110,32 @@ impl Transaction {
             };
             return Ok(self.reply(&result));
         }
-        let mut steps = self.queue;
-        for step in &mut steps {
+        let (mut steps, mut deferred) = (self.queue, Vec::new());
+        for (index, step) in steps.iter_mut().enumerate() {
             if let Step::Request { database, entry: Entry { how: How::Script, name, .. }, rest } = step {
+                if *name == "script" {
+                    // It is an op of its own, which an aborted transaction must not cause.
+                    deferred.push((index, std::mem::take(rest)));
+                    *step = Step::Said(Reply::Null);
+                    continue;
+                }
                 let rest: Vec<_> = rest.iter().map(Vec::as_slice).collect();
                 *step = match scripts::read(scheduler, pipeline, scripts, *database, name, &rest).await {
                     Ok(step) => step,
-                    Err(refusal) if refusal.is_unavailable() => return Err(refusal.before_commit()),
+                    Err(refusal) if refusal.is_unavailable() => return Err(refusal),
                     Err(refusal) => Step::Said(Reply::Error(refusal.text(name, &[]))),
                 };
             }
         }
-        let replies = rehearsal::together(scheduler, pipeline, steps, watched).await?;
-        Ok(replies.map_or(Reply::NullArray, Reply::Array))
+        let Some(mut replies) = rehearsal::together(scheduler, pipeline, steps, watched).await? else {
+            return Ok(Reply::NullArray);
+        };
+        for (index, rest) in deferred {
+            let rest: Vec<_> = rest.iter().map(Vec::as_slice).collect();
+            let reply = scripts::manage(scheduler, pipeline, scripts, &rest).await;
+            replies[index] = reply.unwrap_or_else(|refusal| Reply::Error(refusal.text("script", &[])));
+        }
+        Ok(Reply::Array(replies))
     }
 
     /// What is for the group, if it has commands for all of that.

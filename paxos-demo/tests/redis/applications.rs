@@ -136,6 +136,22 @@ fn a_loaded_script_runs_on_every_replica_until_it_is_flushed() {
     wait_for("the cached copy to expire", || a.call(&run).starts_with("-NOSCRIPT").then_some(()));
 }
 
+#[test]
+fn an_aborted_transaction_flushes_no_scripts() {
+    let cluster = on_disk();
+    let [mut client, mut other, _] = clients(&cluster);
+    let hash = client.call(&["SCRIPT", "LOAD", "return 1"]);
+    client.send(b"WATCH k\r\nSET k v\r\nMULTI\r\nSCRIPT FLUSH\r\nEXEC\r\n");
+    assert_eq!([(); 5].map(|()| client.reply()), ["+OK", "+OK", "+OK", "+QUEUED", "*-1"]);
+    assert_eq!(other.call(&["EVALSHA", &hash, "0"]), ":1");
+}
+
+#[test]
+fn scripts_with_more_keys_than_can_be_reserved_stay_atomic() {
+    let script = format!("for n = 1, 150 do redis.call('get', n) end {COUNT}");
+    assert_counted(&contend(&start(patient(spec())), 3, &[script.as_str(); 3], 5));
+}
+
 fn fill(client: &mut Redis, prefix: &str, count: usize, value: &str) {
     let keys: Vec<_> = (0..count).map(|n| format!("{prefix}{n}")).collect();
     for keys in keys.chunks((100_000 / (prefix.len() + value.len() + 20)).max(1)) {

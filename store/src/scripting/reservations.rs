@@ -12,7 +12,7 @@ use crate::image_fields::{NUMBER_BYTES, read_length, read_number, write_number};
 /// Further rounds proceed without waiting.
 const ROUNDS_MAX: usize = 256;
 /// A round's further keys are not reserved.
-const KEYS_MAX: usize = 128;
+pub const KEYS_MAX: usize = 128;
 
 #[derive(Clone, Debug)]
 struct Reservation {

@@ -24,10 +24,12 @@ pub struct Sources {
 impl Sources {
     pub fn insert(&mut self, sha: Sha, source: &[u8]) {
         self.text_bytes += source.len();
-        match self.by_sha.insert(sha, source.into()) {
-            Some(old) => self.text_bytes -= old.len(),
-            None => self.order.push_back(sha),
+        if let Some(old) = self.by_sha.insert(sha, source.into()) {
+            self.text_bytes -= old.len();
+            let from_end = self.order.iter().rev().take_while(|other| **other != sha).count();
+            self.order.remove(self.order.len() - 1 - from_end);
         }
+        self.order.push_back(sha);
         while self.memory_bytes() > BYTES_MAX
             && let Some(oldest) = self.order.pop_front()
         {

@@ -102,6 +102,8 @@ fn a_listing_conflicts_only_with_matching_keys_while_it_is_tracked() {
 fn the_oldest_scripts_are_evicted() {
     let store = &mut KvStore::default();
     (0..200).for_each(|name| drop(apply(store, &loading(name, &vec![name; SOURCE_BYTES_MAX]))));
+    [73, 200].into_iter().for_each(|name| drop(apply(store, &loading(name, &vec![name; SOURCE_BYTES_MAX]))));
+    assert_eq!([73, 74].map(|name| store.scripting.sources.get(&[name; 40]).is_some()), [true, false]);
     assert!((15 << 20..=16 << 20).contains(&store.memory_bytes()));
     assert_eq!([0, 199].map(|name| store.scripting.sources.get(&[name; 40]).is_some()), [false, true]);
     assert_eq!(store.check(&loading(0, &vec![0; SOURCE_BYTES_MAX + 1]), Verb::Write), None);

@@ -20,7 +20,7 @@ use crate::redis::outcome::{Refusal, TOO_NEW};
 use crate::redis::pipeline::Pipeline;
 use crate::redis::sandbox::{Needs, Sandbox};
 use crate::store::databases::name_of;
-use crate::store::scripting::{FINISH_HEADER_BYTES, Reserve, ScriptCommand, listing_name};
+use crate::store::scripting::{FINISH_HEADER_BYTES, RESERVED_KEYS_MAX, Reserve, ScriptCommand, listing_name};
 use crate::store::session::random_id;
 use crate::store::{Command, Failure, KvStore, Outcome, READ_RESULT_BYTES_MAX, Strings, Watched};
 
@@ -32,9 +32,9 @@ const WORKER_WAIT: Duration = Duration::from_secs(10);
 /// How long a round may keep others waiting, besides its round trips.
 const LEASE: Duration = Duration::from_millis(100);
 /// A request that lost to others after at most this time gets twice its time in addition.
-const SLOW_ROUND_MAX: Duration = Duration::from_millis(500);
-/// Leases run in cluster time, which stands still after clocks step back. A round therefore waits no longer than this.
-const PREEMPT_AFTER: Duration = Duration::from_secs(3);
+const SLOW_ROUND_MAX: Duration = Duration::from_secs(1);
+/// Leases run in cluster time, which stands still after clocks step back. A round therefore stops waiting if its queue does not move for this long.
+const PREEMPT_AFTER: Duration = Duration::from_secs(5);
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(10);
 /// The runtime's timer is too coarse for shorter pauses.
 const TIMER_MIN: Duration = Duration::from_millis(2);
@@ -182,6 +182,7 @@ impl Round<'_> {
     async fn begin(&mut self) -> Result<(Worker, Begun), Refusal> {
         self.has_version_3 = self.needs.op && self.scheduler.has_version_3(self.pipeline).await?;
         let (workers, since) = (if self.attempts[0].has_script { &SCRIPTS } else { &OTHERS }, Instant::now());
+        let (mut position, mut moved) = (0, since);
         loop {
             let Ok(Ok(worker)) = timeout(WORKER_WAIT, workers.acquire()).await else {
                 return Err(Refusal::Plain(
@@ -193,15 +194,18 @@ impl Round<'_> {
             }
             self.take_waiting();
             let sent = Instant::now();
-            let begun = self.try_begin(sent - since).await?;
+            let begun = self.try_begin(sent - moved, position > 0).await?;
             let round_trip = sent.elapsed();
             *lock(&self.scheduler.round_trip) = round_trip.min(SLOW_ROUND_MAX);
             let ahead = match begun {
                 Ok(begun) => return Ok((worker, begun)),
-                Err(ahead) => f64::from(ahead),
+                Err(ahead) => ahead,
             };
+            if std::mem::replace(&mut position, ahead) > ahead {
+                moved = Instant::now();
+            }
             // Each poll is an op, so the next one is timed for the expected turn. The first round ahead is half done on average.
-            let expected = lock(&self.scheduler.hold_time).mul_f64((ahead - 0.5).max(0.0));
+            let expected = lock(&self.scheduler.hold_time).mul_f64((f64::from(ahead) - 0.5).max(0.0));
             let pause = expected.max(since.elapsed() / 8).min(POLL_INTERVAL_MAX).saturating_sub(round_trip);
             if pause >= TIMER_MIN {
                 drop(worker);
@@ -228,13 +232,18 @@ impl Round<'_> {
     }
 
     /// The inner error is the number of rounds that have reserved a key earlier.
-    async fn try_begin(&mut self, waited: Duration) -> Result<Result<Begun, u16>, Refusal> {
+    async fn try_begin(&mut self, waited: Duration, is_queued: bool) -> Result<Result<Begun, u16>, Refusal> {
         let listings = self.needs.listings.iter().map(|(database, pattern)| match self.has_version_3 {
             true => listing_name(*database, pattern),
             false => name_of(*database).to_vec(),
         });
         let listings: Vec<_> = listings.collect();
-        let names: Vec<&[u8]> = self.needs.keys.iter().chain(&listings).map(Vec::as_slice).collect();
+        let mut names: Vec<&[u8]> = self.needs.keys.iter().chain(&listings).map(Vec::as_slice).collect();
+        // Polls are logged, so they leave out the names that cannot be reserved.
+        let is_partial = is_queued && names.len() > RESERVED_KEYS_MAX;
+        if is_partial {
+            names.truncate(RESERVED_KEYS_MAX);
+        }
         let round = self.reservation.unwrap_or_else(random_id);
         let reserve = match &self.attempts[..] {
             _ if waited > PREEMPT_AFTER => Reserve::Preempt,
@@ -258,6 +267,9 @@ impl Round<'_> {
         self.reservation = Some(round);
         if let Outcome::Integer(ahead) = Outcome::parse(&result)? {
             return Ok(Err(ahead as u16));
+        }
+        if is_partial {
+            return Ok(Err(0));
         }
         let mut results = copies::outcomes(&result)?;
         let (Some(Outcome::Integer(turn)), Some(Outcome::Integer(is_reserved))) =
