@@ -10,7 +10,7 @@ use super::catalog::{Entry, How};
 use super::databases::{Words, in_database};
 use super::outcome::{Refusal, Rest};
 use super::pipeline::Pipeline;
-use super::rehearsal::{self, Step};
+use super::rehearsal::{self, Scheduler, Step};
 use super::scripts::{self, Scripts};
 use super::wire::Reply;
 use crate::store::admission::scans_too_much;
@@ -88,6 +88,7 @@ impl Transaction {
     /// EXEC.
     pub async fn execute(
         self,
+        scheduler: &Scheduler,
         pipeline: &mut Pipeline,
         scripts: &Scripts,
         watched: &Watched,
@@ -109,20 +110,32 @@ impl Transaction {
             };
             return Ok(self.reply(&result));
         }
-        let steps = self.queue.into_iter().map(|step| match step {
-            Step::Request { database, entry: Entry { how: How::Script, name, .. }, rest } => {
-                let read = scripts::read(
-                    scripts,
-                    database,
-                    name,
-                    &rest.iter().map(Vec::as_slice).collect::<Vec<_>>(),
-                );
-                read.unwrap_or_else(|refusal| Step::Said(Reply::Error(refusal.text(name, &[]))))
+        let (mut steps, mut deferred) = (self.queue, Vec::new());
+        for (index, step) in steps.iter_mut().enumerate() {
+            if let Step::Request { database, entry: Entry { how: How::Script, name, .. }, rest } = step {
+                if *name == "script" {
+                    // It is an op of its own, which an aborted transaction must not cause.
+                    deferred.push((index, std::mem::take(rest)));
+                    *step = Step::Said(Reply::Null);
+                    continue;
+                }
+                let rest: Vec<_> = rest.iter().map(Vec::as_slice).collect();
+                *step = match scripts::read(scheduler, pipeline, scripts, *database, name, &rest).await {
+                    Ok(step) => step,
+                    Err(refusal) if refusal.is_unavailable() => return Err(refusal),
+                    Err(refusal) => Step::Said(Reply::Error(refusal.text(name, &[]))),
+                };
             }
-            step => step,
-        });
-        let replies = rehearsal::together(pipeline, steps.collect(), watched).await?;
-        Ok(replies.map_or(Reply::NullArray, Reply::Array))
+        }
+        let Some(mut replies) = rehearsal::together(scheduler, pipeline, steps, watched).await? else {
+            return Ok(Reply::NullArray);
+        };
+        for (index, rest) in deferred {
+            let rest: Vec<_> = rest.iter().map(Vec::as_slice).collect();
+            let reply = scripts::manage(scheduler, pipeline, scripts, &rest).await;
+            replies[index] = reply.unwrap_or_else(|refusal| Reply::Error(refusal.text("script", &[])));
+        }
+        Ok(Reply::Array(replies))
     }
 
     /// What is for the group, if it has commands for all of that.
@@ -148,7 +161,7 @@ impl Transaction {
                 let outcome = results.next().flatten().and_then(|result| Outcome::parse(result).ok());
                 shape.reply(name, outcome.unwrap_or(Outcome::Invalid))
             }
-            Step::Request { .. } | Step::Script(_) | Step::Load(..) => unreachable!("it is rehearsed"),
+            Step::Request { .. } | Step::Script(_) | Step::Compile(_) => unreachable!("it is rehearsed"),
         });
         Reply::Array(replies.collect())
     }
