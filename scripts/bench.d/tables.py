@@ -111,6 +111,12 @@ def options(series: Series) -> Rows:
             yield [label, backend, ratio(runs, baseline), ratio(runs, baseline, CPU)]
 
 
+def encryption(series: Series) -> Rows:
+    yield ["clients", "value, bytes", "reads, %", "authenticated, requests/s", f"encrypted at `{series.commit}`", "encrypted / authenticated"]
+    for setting, runs in series.runs("encryption-cost").group_by("clients", "payload_bytes", "reads"):
+        yield [*setting, *comparison(runs.where(encrypted=False), runs.where(encrypted=True))]
+
+
 def process(series: Series) -> Rows:
     yield ["clients", "`memory`, requests/s", "`process`, requests/s", "`process` / `memory`", "p99, `process` / `memory`"]
     for setting, runs in series.runs("process").group_by("clients"):
@@ -191,6 +197,7 @@ TABLES: dict[str, tuple[Callable[[Series], Rows] | None, list[str]]] = {
     "payload": (payload, ["payload"]),
     "rate": (rate, ["rate"]),
     "options": (options, ["promises", "threads"]),
+    "encryption-cost": (encryption, ["encryption-cost"]),
     "process": (process, ["process"]),
     "disk": (disk, ["disk"]),
     "reads": (reads, ["reads"]),

@@ -101,7 +101,7 @@ pub(super) fn check(args: &CheckArgs) -> Result<(), CheckError> {
         println!("{}", backend(direct.count(), interface));
     }
     if let Some(path) = &config.key_file {
-        println!("{}", keys(path)?);
+        println!("{}", keys(path, config.client_key_file.is_some())?);
     }
 
     if own.is_empty() {
@@ -152,8 +152,8 @@ fn backend(members_here: usize, interface: &Interface) -> String {
 }
 
 /// Who may read the key file, and what it holds.
-fn keys(path: &Path) -> Result<String, KeyFileError> {
-    let ids = KeyFile::load(path)?.ids();
+fn keys(path: &Path, clients_need_key: bool) -> Result<String, KeyFileError> {
+    let ids = KeyFile::load_for_member(path, clients_need_key)?;
     let metadata = std::fs::metadata(path).ok();
     let owner = metadata.as_ref().map_or_else(|| "its owner".into(), |about| name_of(about.uid()));
     if let Some(about) = metadata.filter(|about| about.mode() & 0o040 != 0) {

@@ -147,7 +147,7 @@ pub(super) fn run(args: &ReplicaArgs, joins: bool) -> Result<(), ServeError> {
     let exit_on_signal = signals::ExitOnSignal::arm().map_err(io_error("signal handler"))?;
     let signals = signals::catch().map_err(io_error("signal handler"))?;
     log::begin(args.log);
-    let startup = Startup::new(&args.config, args.id).map_err(|error| refused(error, args))?.join(joins);
+    let mut startup = Startup::new(&args.config, args.id).map_err(|error| refused(error, args))?.join(joins);
     check_access(args, startup.settings())?;
     // The first touch of a huge page holds commits up for milliseconds. A kernel that cannot turn them off has none.
     let _ = rustix::thread::disable_transparent_huge_pages(true);
@@ -158,6 +158,7 @@ pub(super) fn run(args: &ReplicaArgs, joins: bool) -> Result<(), ServeError> {
         .map(|addr| TcpListener::bind(addr).map_err(|source| ServeError::ListenForMetrics { addr, source }))
         .transpose()?;
     if let Some(path) = &args.netns {
+        startup.resolve_now();
         electrode::fabric::netns::enter_path(path)
             .map_err(|e| ServeError::Netns { path: path.clone(), reason: e.to_string() })?;
     }

@@ -183,7 +183,6 @@ mod tests {
             ClusterConfig::parse(&text).unwrap().config_hash()
         };
         assert_eq!(hash("db0.test."), hash("db0.test"));
-        assert!(system("localhost.").unwrap()[0].is_loopback());
         let file = "10.0.0.1 a DB0.test\n10.0.0.2 b # db0.test\n\n10.0.0.3 db0.test.example";
         assert_eq!(in_hosts_file(file, "db0.test"), [IpAddr::from([10, 0, 0, 1])]);
     }

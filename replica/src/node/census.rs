@@ -90,7 +90,7 @@ impl Census {
             }
             let received = self.client.recv_from(&mut buffer).or_else(|_| self.server.recv_from(&mut buffer));
             if let Some((length, from)) = ignore_transient(received)? {
-                self.on_datagram(group, group.decrypt(&mut buffer[..length]), from)?;
+                self.on_datagram(group, group.decrypt_any(&mut buffer[..length]), from)?;
             }
             if Instant::now() >= deadline {
                 break;
@@ -106,7 +106,9 @@ impl Census {
                     serde_json::to_vec(&Report { id: self.me, role: Role::Forming, last_op: OpNumber(0) })?;
                 let mut reply = Vec::new();
                 group.encode(&mut reply, |out| encode_status_reply(nonce, &json, out));
-                ignore_transient(self.server.send_to(&reply, from))?;
+                if reply.len() <= datagram.len() {
+                    ignore_transient(self.server.send_to(&reply, from))?;
+                }
             }
             Some(Packet::StatusReply { nonce, json }) if nonce == self.nonce => {
                 match serde_json::from_slice(json) {

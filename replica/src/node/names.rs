@@ -22,7 +22,7 @@ const PAUSE: Duration = Duration::from_secs(5);
 pub(super) const TRY_AGAIN: Duration = Duration::from_secs(1);
 
 /// Addresses by host.
-type Book = BTreeMap<String, Vec<IpAddr>>;
+pub(super) type Book = BTreeMap<String, Vec<IpAddr>>;
 
 /// Reads a cluster.toml for a member, and waits for hosts that are not known yet: those of a new group may start in any order. One that
 /// is gone, and its name too, is where it was when this member started last. `tell` hears what is waited for.
@@ -60,7 +60,8 @@ impl Group {
 
 /// Writes down where the hosts of a group are, for [`load`].
 pub fn remember(group: &Group, data_dir: &Path) -> io::Result<()> {
-    let book = book(group);
+    let mut book = book(group);
+    book.retain(|_, addresses| !addresses[0].is_unspecified());
     if book.is_empty() {
         return Ok(());
     }
@@ -138,9 +139,10 @@ impl Names {
         Self { shared: Arc::new(shared), wake: OnceLock::new() }
     }
 
-    /// Resolves the group's names on this thread, falling back on the addresses of the last start.
-    pub fn resolve(group: &Group, data_dir: Option<&Path>) -> Self {
+    /// Resolves the group's names on this thread, falling back on `earlier`, then on the addresses of the last start.
+    pub fn resolve(group: &Group, data_dir: Option<&Path>, earlier: &Book) -> Self {
         let (names, mut last) = (Self::new(group), recall(data_dir));
+        last.extend(earlier.clone());
         for (host, answer) in lock(&names.shared.answers).iter_mut() {
             *answer = last.remove(host).map_or(Answer::Wanted, Answer::Stale);
         }

@@ -57,6 +57,7 @@ pub struct Startup {
     data_dir: Option<PathBuf>,
     durability: Option<Durability>,
     joins: bool,
+    earlier: super::names::Book,
     /// With the bound address and the configuration hash that it is valid for.
     census: Option<((SocketAddr, u64), Census)>,
 }
@@ -79,12 +80,28 @@ impl Startup {
         if usize::from(id) >= unresolved.replicas.len() {
             return Err(OpenError::NoSuchMember { id, members: unresolved.replicas.len() });
         }
-        Ok(Self { path, text, unresolved, id, data_dir: None, durability: None, joins: false, census: None })
+        Ok(Self {
+            path,
+            text,
+            unresolved,
+            id,
+            data_dir: None,
+            durability: None,
+            joins: false,
+            earlier: Default::default(),
+            census: None,
+        })
     }
 
     /// The settings in the file. Members with host names have no address yet.
     pub fn settings(&self) -> &Group {
         &self.unresolved
+    }
+
+    /// Resolves the host names once, as a fallback. Call it before entering a network namespace that cannot reach the resolver.
+    pub fn resolve_now(&mut self) {
+        let names = self.unresolved.host_names.addresses.values().map(|name| hosts::split(name).0);
+        self.earlier = names.filter_map(|host| Some((host.to_owned(), hosts::system(host).ok()?))).collect();
     }
 
     /// Sets the member's data directory, which is only read.
@@ -147,7 +164,7 @@ impl Startup {
 
     fn attempt(&mut self) -> Result<Attempt, OpenError> {
         let (me, has_state) = (usize::from(self.id), self.has_state());
-        let names = Names::resolve(&self.unresolved, self.data_dir.as_deref());
+        let names = Names::resolve(&self.unresolved, self.data_dir.as_deref(), &self.earlier);
         let own_host = self.unresolved.host_names.addresses.get(&me).map(|name| hosts::split(name).0);
         let needs_all = !self.joins && !matches!(has_state, Ok(true));
         let mut look_up = |host: &str| match names.look_up_for(&self.unresolved, me, host) {

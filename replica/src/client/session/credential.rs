@@ -48,12 +48,13 @@ impl Credential {
         }
     }
 
-    /// Decrypts a reply in place if the key encrypts. Returns whether the reply is usable, which a reflected request is not.
-    pub fn open(&self, datagram: &mut [u8]) -> bool {
+    /// Decrypts a reply in place if the key encrypts. Returns whether the reply is usable.
+    /// Unless `from_clients`, it must name a member, so that a reflected request is dropped.
+    pub fn open(&self, datagram: &mut [u8], from_clients: bool) -> bool {
         match self.0.get().map(lock).as_deref_mut() {
             Some(Protection::Encryption(cipher)) => {
                 Header::mut_from_prefix(datagram).is_ok_and(|(header, payload)| {
-                    header.sender().is_some() && cipher.decrypt_message(header, payload)
+                    (from_clients || header.sender().is_some()) && cipher.decrypt_message(header, payload)
                 })
             }
             _ => true,

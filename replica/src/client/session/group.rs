@@ -298,7 +298,12 @@ impl Group {
 
     /// Decrypts a received datagram in place, if the client key encrypts. The result is empty if the datagram is not authentic.
     pub fn decrypt<'a>(&self, datagram: &'a mut [u8]) -> &'a [u8] {
-        if self.key.open(datagram) { datagram } else { &[] }
+        if self.key.open(datagram, false) { datagram } else { &[] }
+    }
+
+    /// Like [`Self::decrypt`], but also for datagrams of other clients, such as members that have not started.
+    pub(crate) fn decrypt_any<'a>(&self, datagram: &'a mut [u8]) -> &'a [u8] {
+        if self.key.open(datagram, true) { datagram } else { &[] }
     }
 
     /// The application's part of a [decrypted](Self::decrypt) datagram of this group; `None` for anything else.
