@@ -18,7 +18,7 @@
 //! | `keys` | KEYS and RANDOMKEY |
 //! | [`pipeline`] | what was sent ahead, in few datagrams |
 //! | `transaction` | MULTI: what is executed together |
-//! | `rehearsal`, `sandbox` | what runs here, on copies of its keys, and of which the group executes the effects |
+//! | `optimistic`, `sandbox` | what runs here, on copies of its keys, and of which the group executes the effects |
 //! | `composed`, `float` | commands that are made of others |
 //! | [`scripts`], `script_cache`, `lua` | EVAL |
 //! | [`remote`] | the session of one connection with the group |
@@ -36,12 +36,12 @@ mod info;
 mod keys;
 pub mod local;
 mod lua;
+mod optimistic;
 mod options;
 mod outcome;
 pub mod passwords;
 pub mod pipeline;
 mod presence;
-mod rehearsal;
 pub mod remote;
 mod reply;
 mod sandbox;
@@ -75,9 +75,9 @@ use self::connection::{Connection, Socket};
 pub use self::doors::{CONNECTIONS_MAX, INPUT_BYTES_MAX};
 use self::doors::{Doors, Guest};
 use self::local::{Client, Shared};
+use self::optimistic::Scheduler;
 use self::pipeline::Pipeline;
 use self::presence::Presence;
-use self::rehearsal::Scheduler;
 use self::remote::{Remote, Room};
 use self::scripts::Scripts;
 use crate::store::session::Group;

@@ -26,7 +26,7 @@ pub struct Entry {
 pub enum How {
     /// The group, which has a command for it.
     Store(for<'a> fn(Rest<'a>) -> Result<(C<'a>, Shape), Refusal>),
-    /// It is made of others, and [rehearsed](super::rehearsal).
+    /// It is made of others, and [executed optimistically](super::optimistic).
     Composed(fn(&mut Sandbox, Rest<'_>) -> Result<Reply, Refusal>),
     /// The connection itself.
     Local(fn(&mut Client, Rest<'_>) -> Result<Reply, Refusal>),

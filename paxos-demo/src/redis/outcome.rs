@@ -54,7 +54,7 @@ impl From<CommandError> for Refusal {
 }
 
 impl Refusal {
-    /// Of a rehearsal that wants more than it `may`.
+    /// The error for an optimistic execution that exceeds the limit `may`.
     pub(super) fn beyond(may: std::fmt::Arguments<'_>) -> Self {
         Self::Said(format!("ERR limit exceeded: scripts and transactions may {may}; nothing was applied"))
     }

@@ -367,7 +367,7 @@ mod tests {
     proptest! {
         /// Also if deadlines that were set come before the group executes it.
         #[test]
-        fn what_is_rehearsed_on_some_keys_is_what_happens_on_all(lines in proptest::collection::vec(LINES, 1..8), late_ms in 0..100_u64) {
+        fn execution_on_copied_keys_matches_execution_on_the_store(lines in proptest::collection::vec(LINES, 1..8), late_ms in 0..100_u64) {
             let play = |sandbox: &mut Sandbox| lines.iter().map(|line| run(sandbox, line)).collect::<Vec<_>>();
             let all = BTreeSet::from([b"a", b"b", b"c"].map(|key| key.to_vec()));
             let mut whole = sandbox(&all);

@@ -1,4 +1,4 @@
-//! EVAL and SCRIPT: which script a client means. It runs as part of a rehearsal.
+//! EVAL and SCRIPT: which script a client means. It is executed optimistically.
 //!
 //! From protocol version 3 the group stores the scripts of SCRIPT LOAD, and each replica caches them. Those of EVAL stay local.
 
@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::lua::{self, Script};
+use super::optimistic::{self, Scheduler, Step};
 use super::options::number;
 use super::outcome::{Refusal, Rest, TOO_NEW, printable};
 use super::pipeline::Pipeline;
-use super::rehearsal::{self, Scheduler, Step};
 pub use super::script_cache::Scripts;
 use super::script_cache::{Origin, hash_of};
 use super::wire::Reply;
@@ -112,7 +112,7 @@ pub(super) async fn manage(
         (b"load", [source]) => {
             may_write(source)?;
             if let error @ Reply::Error(_) =
-                rehearsal::one(scheduler, pipeline, Step::Compile(source.to_vec())).await?
+                optimistic::one(scheduler, pipeline, Step::Compile(source.to_vec())).await?
             {
                 return Ok(error);
             }

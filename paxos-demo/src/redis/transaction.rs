@@ -4,13 +4,13 @@
 //! group executes several commands of one op with nothing in between; if all of them read, no op is needed. What was watched goes
 //! along, and the group looks whether it changed when it executes them.
 //!
-//! What the group cannot execute so, or answer within one op, is [rehearsed](super::rehearsal).
+//! What the group cannot execute so, or answer within one op, is [executed optimistically](super::optimistic).
 
 use super::catalog::{Entry, How};
 use super::databases::{Words, in_database};
+use super::optimistic::{self, Scheduler, Step};
 use super::outcome::{Refusal, Rest};
 use super::pipeline::Pipeline;
-use super::rehearsal::{self, Scheduler, Step};
 use super::scripts::{self, Scripts};
 use super::wire::Reply;
 use crate::store::admission::scans_too_much;
@@ -127,7 +127,7 @@ impl Transaction {
                 };
             }
         }
-        let Some(mut replies) = rehearsal::together(scheduler, pipeline, steps, watched).await? else {
+        let Some(mut replies) = optimistic::together(scheduler, pipeline, steps, watched).await? else {
             return Ok(Reply::NullArray);
         };
         for (index, rest) in deferred {
@@ -161,7 +161,9 @@ impl Transaction {
                 let outcome = results.next().flatten().and_then(|result| Outcome::parse(result).ok());
                 shape.reply(name, outcome.unwrap_or(Outcome::Invalid))
             }
-            Step::Request { .. } | Step::Script(_) | Step::Compile(_) => unreachable!("it is rehearsed"),
+            Step::Request { .. } | Step::Script(_) | Step::Compile(_) => {
+                unreachable!("this step is executed optimistically")
+            }
         });
         Reply::Array(replies.collect())
     }

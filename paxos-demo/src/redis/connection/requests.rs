@@ -9,8 +9,8 @@ use super::watch::WatchState;
 use crate::redis::catalog::{self, Entry, How};
 use crate::redis::databases::{Keys, Words, in_database};
 use crate::redis::local::NO_AUTH;
+use crate::redis::optimistic::{self, Step};
 use crate::redis::outcome::{Refusal, Rest};
-use crate::redis::rehearsal::{self, Step};
 use crate::redis::transaction::{Transaction, WATCHED_MAX};
 use crate::redis::wire::{Reply, short_request};
 use crate::redis::{keys, scripts};
@@ -130,10 +130,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                     rest,
                 )
                 .await?;
-                rehearsal::one(&self.scheduler, &mut self.pipeline, step).await
+                optimistic::one(&self.scheduler, &mut self.pipeline, step).await
             }
             (How::Composed(_) | How::Store(_), None) => {
-                rehearsal::one(&self.scheduler, &mut self.pipeline, Step::request(database, entry, rest))
+                optimistic::one(&self.scheduler, &mut self.pipeline, Step::request(database, entry, rest))
                     .await
             }
         }
@@ -197,6 +197,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             return Err(Refusal::Said(format!("ERR a connection can watch at most {WATCHED_MAX} keys")));
         }
         let keys = Words::new(self.client.database, Keys::All, keys);
-        rehearsal::watch(&mut self.pipeline, &keys.get(), &mut self.watched.keys).await.map(drop)
+        optimistic::watch(&mut self.pipeline, &keys.get(), &mut self.watched.keys).await.map(drop)
     }
 }

@@ -15,7 +15,7 @@ const TIME_MAX: Duration = Duration::from_secs(5);
 const SHORT_STEPS_MAX: u64 = 100_000;
 const SHORT_TIME_MAX: Duration = Duration::from_millis(20);
 
-/// Of all scripts of one rehearsal.
+/// Shared by all scripts of one request.
 #[derive(Clone)]
 pub struct Budget(Rc<Spent>);
 

@@ -27,7 +27,7 @@ const TRIES: u32 = 100;
 /// The same if it walks through all keys each time, or has been trying for [`RETRY_TIME`].
 const SLOW_TRIES: u32 = 10;
 const RETRY_TIME: Duration = Duration::from_secs(10);
-/// How often it is rehearsed to find keys that it did not name.
+/// How often a request is executed to find keys that it did not name.
 const SEARCHES: u32 = 100;
 /// Keys that it reads, and patterns by which it lists keys.
 const KEYS_MAX: usize = 32_768;
