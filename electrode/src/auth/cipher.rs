@@ -1,45 +1,56 @@
-//! Payload encryption: AES-256-GCM under traffic keys that HKDF-SHA-256 derives from a [`Key`] and a random salt (E1).
+//! Payload encryption with AEGIS-128L (RFC 10032). A nonce is a random salt followed by a counter (E1).
 
-use std::collections::HashMap;
 use std::fmt;
 use std::mem::offset_of;
 use std::ops::Range;
 
-use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce};
-use ring::hkdf;
-use ring::rand::{SecureRandom, SystemRandom};
-use zerocopy::{FromBytes, Immutable, IntoBytes};
+use aegis::aegis128l::Aegis128L;
+use zerocopy::little_endian::U32;
+use zerocopy::{FromBytes, Immutable, IntoBytes, transmute_ref};
+use zeroize::Zeroizing;
 
 use super::tag::COVERED_BYTES;
-use super::{Key, derive};
+use super::{Key, SECRET_BYTES, derive};
 use crate::abi::{EPOCH_ENCRYPTED, Header};
 use crate::types::{OpNumber, View};
 
 /// The bytes that encryption adds to the payload of a Prepare. Application messages do not grow.
 pub const PREPARE_OVERHEAD_BYTES: usize = size_of::<Envelope>();
 
-/// With jumbo frames, this is 2^33 blocks, about half of what TLS 1.3 allows for one AES-GCM key.
-const DATAGRAMS_PER_SALT: u32 = 1 << 24;
-/// A full cache is cleared. A miss costs one key derivation.
-const CACHED_KEYS_MAX: usize = 1024;
+const TAG_BYTES: usize = 16;
 /// The header fields that a Message does not need, which hold its envelope.
 const MESSAGE_ENVELOPE: Range<usize> = offset_of!(Header, view)..offset_of!(Header, round_tag);
 
-type Salt = [u8; 12];
+#[derive(Copy, Clone, Default, FromBytes, IntoBytes, Immutable)]
+#[repr(C)]
+struct Nonce {
+    salt: [u8; 12],
+    counter: U32,
+}
+
+impl Nonce {
+    /// Starts a new sequence of nonces.
+    fn first() -> Self {
+        let mut nonce = Self::default();
+        #[cfg(test)]
+        if super::plant::Plant::FixedSalt.is_active() {
+            return nonce;
+        }
+        getrandom::fill(&mut nonce.salt).expect("the operating system provides random bytes");
+        nonce
+    }
+
+    fn successor(self) -> Option<Self> {
+        Some(Self { counter: self.counter.get().checked_add(1)?.into(), ..self })
+    }
+}
 
 /// What accompanies a ciphertext.
 #[derive(FromBytes, IntoBytes, Immutable)]
 #[repr(C)]
 struct Envelope {
-    salt: Salt,
-    counter: [u8; 4],
-    tag: [u8; 16],
-}
-
-struct SendingKey {
-    salt: Salt,
-    key: LessSafeKey,
-    used: u32,
+    nonce: Nonce,
+    tag: [u8; TAG_BYTES],
 }
 
 /// Encrypts and decrypts with one [`Key`]. An [`Endpoint`](crate::Endpoint) has its own; clients use this type directly.
@@ -61,19 +72,15 @@ struct SendingKey {
 /// # Ok::<(), electrode::Error>(())
 /// ```
 pub struct Cipher {
-    root: hkdf::Prk,
+    secret: Zeroizing<[u8; SECRET_BYTES]>,
     slot: usize,
-    sending: Option<SendingKey>,
-    /// The traffic keys of salts that have authenticated a datagram.
-    receiving: HashMap<Salt, LessSafeKey>,
+    next_nonce: Option<Nonce>,
 }
 
 impl Cipher {
     /// Creates a cipher for `key`.
     pub fn new(key: &Key) -> Self {
-        let secret = derive(&key.tag_secret, "cipher");
-        let root = hkdf::Salt::new(hkdf::HKDF_SHA256, b"electrode aes-256-gcm").extract(&*secret);
-        Self { root, slot: key.slot(), sending: None, receiving: HashMap::new() }
+        Self { secret: derive(&key.tag_secret, "cipher"), slot: key.slot(), next_nonce: None }
     }
 
     /// Encrypts and authenticates an application message in place. This overwrites the header's view.
@@ -92,7 +99,7 @@ impl Cipher {
     /// Decrypts an application message in place. Returns `false`, and leaves both arguments unusable, if it was modified or not
     /// encrypted with this key.
     #[must_use]
-    pub fn decrypt_message(&mut self, header: &mut Header, payload: &mut [u8]) -> bool {
+    pub fn decrypt_message(&self, header: &mut Header, payload: &mut [u8]) -> bool {
         let fields = &mut header.as_mut_bytes()[MESSAGE_ENVELOPE];
         let envelope = Envelope::read_from_bytes(fields).expect("the fields have the size of an envelope");
         fields.fill(0);
@@ -111,42 +118,24 @@ impl Cipher {
     }
 
     /// Writes the plaintext of a Prepare to `out`. Returns whether it is authentic.
-    pub(crate) fn decrypt_prepare(&mut self, position: Position, payload: &[u8], out: &mut Vec<u8>) -> bool {
+    pub(crate) fn decrypt_prepare(&self, position: Position, payload: &[u8], out: &mut Vec<u8>) -> bool {
         let Ok((ciphertext, envelope)) = Envelope::read_from_suffix(payload) else { return false };
         ciphertext.clone_into(out);
         self.decrypt(&envelope, position.as_bytes(), out)
     }
 
     fn encrypt(&mut self, associated: &[u8], data: &mut [u8]) -> Envelope {
-        self.sending.take_if(|sending| sending.used == DATAGRAMS_PER_SALT);
-        let sending = self.sending.get_or_insert_with(|| {
-            let salt = random_salt();
-            SendingKey { salt, key: traffic_key(&self.root, &salt), used: 0 }
-        });
-        let counter = sending.used.to_le_bytes();
-        sending.used += 1;
-        let tag = sending.key.seal_in_place_separate_tag(nonce(counter), Aad::from(associated), data);
-        let tag = tag.expect("a datagram is within GCM's length limit");
-        Envelope { salt: sending.salt, counter, tag: tag.as_ref().try_into().expect("a tag has 16 bytes") }
+        let nonce = self.next_nonce.unwrap_or_else(Nonce::first);
+        self.next_nonce = nonce.successor();
+        Envelope { nonce, tag: self.aead(&nonce).encrypt_in_place(data, associated) }
     }
 
-    fn decrypt(&mut self, envelope: &Envelope, associated: &[u8], data: &mut [u8]) -> bool {
-        let mut open = |key: &LessSafeKey| {
-            let (nonce, tag) = (nonce(envelope.counter), envelope.tag.into());
-            key.open_in_place_separate_tag(nonce, Aad::from(associated), tag, data, 0..).is_ok()
-        };
-        if let Some(key) = self.receiving.get(&envelope.salt) {
-            return open(key);
-        }
-        let key = traffic_key(&self.root, &envelope.salt);
-        if !open(&key) {
-            return false;
-        }
-        if self.receiving.len() == CACHED_KEYS_MAX {
-            self.receiving.clear();
-        }
-        self.receiving.insert(envelope.salt, key);
-        true
+    fn decrypt(&self, envelope: &Envelope, associated: &[u8], data: &mut [u8]) -> bool {
+        self.aead(&envelope.nonce).decrypt_in_place(data, &envelope.tag, associated).is_ok()
+    }
+
+    fn aead(&self, nonce: &Nonce) -> Aegis128L<TAG_BYTES> {
+        Aegis128L::new(&self.secret, transmute_ref!(nonce))
     }
 }
 
@@ -171,26 +160,6 @@ impl Position {
     }
 }
 
-fn random_salt() -> Salt {
-    let mut salt = Salt::default();
-    #[cfg(test)]
-    if super::plant::Plant::FixedSalt.is_active() {
-        return salt;
-    }
-    SystemRandom::new().fill(&mut salt).expect("the operating system provides random bytes");
-    salt
-}
-
-fn traffic_key(root: &hkdf::Prk, salt: &Salt) -> LessSafeKey {
-    LessSafeKey::new(root.expand(&[salt], &AES_256_GCM).expect("a key is within HKDF's length limit").into())
-}
-
-fn nonce(counter: [u8; 4]) -> Nonce {
-    let mut nonce = [0; NONCE_LEN];
-    nonce[..4].copy_from_slice(&counter);
-    Nonce::assume_unique_for_key(nonce)
-}
-
 #[cfg(test)]
 mod tests {
     use std::collections::HashSet;
@@ -212,7 +181,7 @@ mod tests {
         )
     }
 
-    /// The expected bytes come from another implementation of `paper-notes/wire-format.md`, on OpenSSL.
+    /// The expected bytes come from a separate implementation of AEGIS and `paper-notes/wire-format.md`.
     #[test]
     fn a_prepare_matches_the_documented_format() {
         let (mut header, mut out) = (message(), Vec::new());
@@ -222,7 +191,7 @@ mod tests {
             (0..2).for_each(|_| sender.encrypt_prepare(&mut header, b"hello", &mut out));
         });
         let hex: String = out.iter().map(|byte| format!("{byte:02x}")).collect();
-        assert_eq!(hex, "998a6b345d0000000000000000000000000100000037c3c3a4ad2b89dfdce81234d4a7fc4e");
+        assert_eq!(hex, "2d6fd2b70a000000000000000000000000010000009ad001e222dad0692ee3128e82eee4cf");
 
         let mut plaintext = Vec::new();
         assert!(cipher().decrypt_prepare(Position::of(&header), &out, &mut plaintext));
@@ -238,7 +207,7 @@ mod tests {
 
     #[test]
     fn every_modified_bit_of_a_message_is_detected() {
-        let (mut header, mut payload, mut receiver) = (message(), *b"hello", cipher());
+        let (mut header, mut payload, receiver) = (message(), *b"hello", cipher());
         cipher().encrypt_message(&mut header, &mut payload);
         for bit in 0..8 * (COVERED_BYTES + payload.len()) {
             let (mut header, mut payload) = (header, payload);
@@ -246,7 +215,6 @@ mod tests {
             *bytes.nth(bit / 8).unwrap() ^= 1 << (bit % 8);
             assert!(!receiver.decrypt_message(&mut header, &mut payload), "bit {bit}");
         }
-        assert!(receiver.receiving.is_empty(), "forgeries must not fill the cache");
         assert!(receiver.decrypt_message(&mut header, &mut payload));
         assert_eq!(&payload, b"hello");
     }
@@ -255,18 +223,16 @@ mod tests {
     #[test]
     fn e1_nonces_are_unique_across_restarts_and_exhausted_counters() {
         Plant::FixedSalt.breaks(|| {
-            let (mut seen, mut receiver) = (HashSet::new(), cipher());
-            (0..CACHED_KEYS_MAX).all(|_| {
+            let (mut seen, receiver) = (HashSet::new(), cipher());
+            (0..1000).all(|_| {
                 let mut sender = cipher();
                 (0..5).all(|step| {
                     if step == 2 {
-                        sender.sending.as_mut().unwrap().used = DATAGRAMS_PER_SALT - 1;
+                        sender.next_nonce.as_mut().unwrap().counter = U32::MAX_VALUE;
                     }
                     let envelope = sender.encrypt(b"", &mut []);
-                    assert!(u32::from_le_bytes(envelope.counter) < DATAGRAMS_PER_SALT);
                     assert!(receiver.decrypt(&envelope, b"", &mut []));
-                    assert!(receiver.receiving.len() <= CACHED_KEYS_MAX);
-                    seen.insert((envelope.salt, envelope.counter))
+                    seen.insert(envelope.nonce.as_bytes().to_vec())
                 })
             })
         });

@@ -19,13 +19,13 @@ const CLIENTS_MAX: usize = 1 << 16;
 /// The ciphers of the keys that encrypt, by key slot.
 #[derive(Default)]
 struct Ciphers {
-    by_slot: [Option<Box<Cipher>>; 2],
+    by_slot: [Option<Cipher>; 2],
     sending: usize,
 }
 
 impl Ciphers {
     fn new(keys: Option<&Keys>) -> Self {
-        let cipher = |slot| keys?.in_slot(slot).filter(|key| key.encrypts()).map(Cipher::new).map(Box::new);
+        let cipher = |slot| keys?.in_slot(slot).filter(|key| key.encrypts()).map(Cipher::new);
         Self { by_slot: [0, 1].map(cipher), sending: keys.map_or(0, |keys| keys.sends_with().slot()) }
     }
 }
@@ -53,7 +53,7 @@ impl Encryption {
     pub fn set_keys(&mut self, config: &EndpointConfig) {
         let (keys, client_keys) = (config.keys.as_ref(), config.client_keys.as_ref());
         let replaced = std::mem::replace(&mut self.members, Ciphers::new(keys));
-        self.retired.extend(replaced.by_slot.into_iter().flatten().map(|cipher| *cipher));
+        self.retired.extend(replaced.by_slot.into_iter().flatten());
         #[cfg(test)]
         self.retired.retain(|_| !Plant::ForgetKey.is_active());
         self.clients = Ciphers::new(client_keys);
@@ -70,7 +70,7 @@ impl Encryption {
 
     /// The cipher for datagrams to members, if they are encrypted.
     pub fn for_members(&mut self) -> Option<&mut Cipher> {
-        self.members.by_slot[self.members.sending].as_deref_mut()
+        self.members.by_slot[self.members.sending].as_mut()
     }
 
     /// The cipher for datagrams to a client, if they are encrypted. An unknown client gets ciphertext if either key encrypts.
@@ -80,7 +80,7 @@ impl Encryption {
         let slot = self.client_slots.as_ref().and_then(|slots| slots.get(&client).copied());
         #[cfg(test)]
         let slot = if Plant::ReplyWithOwnKey.is_active() { Some(*sending) } else { slot };
-        by_slot[slot.unwrap_or(default)].as_deref_mut()
+        by_slot[slot.unwrap_or(default)].as_mut()
     }
 
     /// Encrypts an outgoing datagram if it is a message to members. Fragments carry a datagram that is already encrypted.
@@ -109,8 +109,8 @@ impl Encryption {
         client: Option<SocketAddr>,
         out: &'a mut Vec<u8>,
     ) -> Result<&'a [u8], Verdict> {
-        let ciphers = if client.is_some() { &mut self.clients } else { &mut self.members };
-        let plaintext = match (&mut ciphers.by_slot[header.key_slot()], header.kind()) {
+        let ciphers = if client.is_some() { &self.clients } else { &self.members };
+        let plaintext = match (&ciphers.by_slot[header.key_slot()], header.kind()) {
             (None, _) => Some(payload),
             (Some(cipher), Some(Kind::Message)) if client.is_some() || !is_fragment(header) => {
                 payload.clone_into(out);
@@ -134,7 +134,7 @@ impl Encryption {
 
     /// Decrypts a batch of the kernel log, which does not record the key slot.
     pub fn decrypt_logged(&mut self, position: Position, payload: &[u8]) -> Option<&[u8]> {
-        let mut ciphers = self.members.by_slot.iter_mut().flatten().map(Box::as_mut).chain(&mut self.retired);
+        let mut ciphers = self.members.by_slot.iter().flatten().chain(&self.retired);
         ciphers
             .any(|cipher| cipher.decrypt_prepare(position, payload, &mut self.buffer))
             .then_some(&self.buffer)

@@ -156,13 +156,13 @@ pub(crate) fn take(dir: &Path, from: OpNumber, view: View, sink: &mut dyn FnMut(
     }
     let has_keys = dir.join(KEYS).try_exists().map_err(Error::io("looking for the pinned keys"))?;
     let keys = has_keys.then(|| KeySlots::new(map(KEYS)?)).transpose()?;
-    let mut ciphers = [0, 1].map(|slot| keys.as_ref()?.cipher(slot));
+    let ciphers = [0, 1].map(|slot| keys.as_ref()?.cipher(slot));
     let (mut is_readable, mut plaintext) = (true, Vec::new());
     shared::drain(&left, from, &mut |logged| {
         let is_encrypted = has_keys && logged.leader_epoch.marks_encrypted();
         let decrypts =
-            |cipher: &mut Cipher| cipher.decrypt_prepare(logged.position(), logged.payload, &mut plaintext);
-        is_readable &= !is_encrypted || ciphers.iter_mut().flatten().any(decrypts);
+            |cipher: &Cipher| cipher.decrypt_prepare(logged.position(), logged.payload, &mut plaintext);
+        is_readable &= !is_encrypted || ciphers.iter().flatten().any(decrypts);
         if is_readable {
             sink(if is_encrypted { Logged { payload: &plaintext, ..logged } } else { logged });
         }

@@ -11,7 +11,7 @@ use crate::client::queue::lock;
 #[derive(Debug)]
 enum Protection {
     Tag(Key),
-    Encryption(Box<Cipher>),
+    Encryption(Cipher),
 }
 
 /// Clones share the key. Without a key, they take no lock.
@@ -21,7 +21,7 @@ pub(super) struct Credential(Arc<OnceLock<Mutex<Protection>>>);
 impl Credential {
     pub fn set(&self, key: &Key) {
         let protection = || match key.encrypts() {
-            true => Protection::Encryption(Box::new(Cipher::new(key))),
+            true => Protection::Encryption(Cipher::new(key)),
             false => Protection::Tag(key.clone()),
         };
         *lock(self.0.get_or_init(|| Mutex::new(protection()))) = protection();
@@ -51,7 +51,7 @@ impl Credential {
     /// Decrypts a reply in place if the key encrypts. Returns whether the reply is usable.
     /// Unless `from_clients`, it must name a member, so that a reflected request is dropped.
     pub fn open(&self, datagram: &mut [u8], from_clients: bool) -> bool {
-        match self.0.get().map(lock).as_deref_mut() {
+        match self.0.get().map(lock).as_deref() {
             Some(Protection::Encryption(cipher)) => {
                 Header::mut_from_prefix(datagram).is_ok_and(|(header, payload)| {
                     (from_clients || header.sender().is_some()) && cipher.decrypt_message(header, payload)
