@@ -6,6 +6,7 @@ mod backup_file;
 mod check;
 mod choices;
 mod client;
+mod client_key;
 pub mod commands;
 mod get;
 mod hints;
@@ -181,6 +182,7 @@ pub enum Command {
     ///
     ///   paxos-demo key add FILE      # add key 2: replicas accept both keys
     ///   paxos-demo key send FILE 2   # replicas send with the new key
+    ///   paxos-demo key client FILE CLIENTS   # with client_key_file: copy it to clients and members
     ///   paxos-demo key drop FILE 1   # replicas reject the old key
     ///
     /// A replica drops packets that use a key it has not loaded yet. Its status counts them as drop_key.

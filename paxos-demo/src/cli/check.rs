@@ -101,7 +101,11 @@ pub(super) fn check(args: &CheckArgs) -> Result<(), CheckError> {
         println!("{}", backend(direct.count(), interface));
     }
     if let Some(path) = &config.key_file {
-        println!("{}", keys(path, config.client_key_file.is_some())?);
+        let file = KeyFile::load_for_member(path, config.client_key_file.is_some())?;
+        println!("{}", keys(path, &file));
+        if let Some(clients) = &config.client_key_file {
+            super::client_key::check(clients, &file);
+        }
     }
 
     if own.is_empty() {
@@ -111,25 +115,31 @@ pub(super) fn check(args: &CheckArgs) -> Result<(), CheckError> {
             CheckError::Lab
         });
     }
-    let (mut able, mut obstacles) = (Vec::new(), Vec::new());
+    let (mut able, mut running, mut obstacles) = (Vec::new(), Vec::new(), Vec::new());
     let is_elsewhere = here.iter().any(Option::is_none);
     for (id, _) in own {
         let address = bound(id);
-        let obstacle = if is_elsewhere && address.ip().is_loopback() {
-            Some(format!("{address} is reachable only from this host, but other members are remote"))
+        let port = if is_elsewhere && address.ip().is_loopback() {
+            Err(format!("{address} is reachable only from this host, but other members are remote"))
         } else {
-            taken(address)
+            probe_port(address)
         };
-        match obstacle {
-            None => able.push(id.to_string()),
-            Some(obstacle) => obstacles.push(format!("replica {id}: {obstacle}")),
+        match port {
+            Ok(Port::Free) => able.push(id.to_string()),
+            Ok(Port::Replica) => running.push(id.to_string()),
+            Err(obstacle) => obstacles.push(format!("replica {id}: {obstacle}")),
         }
     }
-    if able.is_empty() {
+    if able.is_empty() && running.is_empty() {
         return Err(CheckError::Obstacle(obstacles.join("; ")));
     }
     obstacles.iter().for_each(|obstacle| println!("{obstacle}"));
-    println!("Can start here: replica {}", able.join(", "));
+    if !running.is_empty() {
+        println!("Already running, and can restart here: replica {}", running.join(", "));
+    }
+    if !able.is_empty() {
+        println!("Can start here: replica {}", able.join(", "));
+    }
     Ok(())
 }
 
@@ -152,25 +162,26 @@ fn backend(members_here: usize, interface: &Interface) -> String {
 }
 
 /// Who may read the key file, and what it holds.
-fn keys(path: &Path, clients_need_key: bool) -> Result<String, KeyFileError> {
-    let ids = KeyFile::load_for_member(path, clients_need_key)?;
+fn keys(path: &Path, ids: &KeyFile) -> String {
     let metadata = std::fs::metadata(path).ok();
     let owner = metadata.as_ref().map_or_else(|| "its owner".into(), |about| name_of(about.uid()));
     if let Some(about) = metadata.filter(|about| about.mode() & 0o040 != 0) {
-        return Ok(format!(
-            "key file {}: {ids}; {owner} and group {} can read it",
-            path.display(),
-            about.gid()
-        ));
+        return format!("key file {}: {ids}; {owner} and group {} can read it", path.display(), about.gid());
     }
-    Ok(format!(
+    format!(
         "key file {}: {ids}; only {owner} can read it, so the replica must run as {owner}",
         path.display()
-    ))
+    )
 }
 
-/// Who has a replica's port already. The replica itself is in nobody's way: it ends before it starts again.
-fn taken(address: SocketAddr) -> Option<String> {
+/// The state of a port that a replica can use.
+enum Port {
+    Free,
+    /// A running replica holds it, and releases it before a restart.
+    Replica,
+}
+
+fn probe_port(address: SocketAddr) -> Result<Port, String> {
     let since = Instant::now();
     let mut bound = UdpSocket::bind(address);
     // As a replica does: the kernel looks for somebody else who has an IPv6 address before it gives it to anybody.
@@ -182,11 +193,8 @@ fn taken(address: SocketAddr) -> Option<String> {
         bound = UdpSocket::bind(address);
     }
     match bound {
-        Err(error) if error.kind() == ErrorKind::AddrInUse && runs_replica(address) => {
-            println!("{address}: a replica is already running there");
-            None
-        }
-        Err(error) => Some(format!("cannot bind {address}: {error}")),
-        Ok(_) => None,
+        Err(error) if error.kind() == ErrorKind::AddrInUse && runs_replica(address) => Ok(Port::Replica),
+        Err(error) => Err(format!("cannot bind {address}: {error}")),
+        Ok(_) => Ok(Port::Free),
     }
 }

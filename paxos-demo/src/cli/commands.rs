@@ -9,7 +9,7 @@ use crate::cli::{adopt, backup, check, get, log, member, reach, reload, restore,
 #[cfg(not(electrode_server))]
 use crate::lab::{self, cluster::supervise};
 use crate::store::client::{Client, ClientError};
-use crate::store::session::Group;
+use crate::store::session::{Group, RequestError};
 use electrode_replica::node::config::{ClusterConfig, ConfigError};
 use electrode_replica::node::key_file::KeyFileError;
 
@@ -88,7 +88,32 @@ pub(super) fn system(action: &'static str) -> impl FnOnce(io::Error) -> CommandE
 /// [`run`], and says why it failed.
 pub fn run_and_say(command: Command) -> u8 {
     let log = if let Command::Replica(args) = &command { Some(args.log) } else { None };
-    exit_code(run(command), log)
+    let config = match &command {
+        Command::Client(args) => Some(args.config.clone()),
+        Command::Backup(args) => Some(args.config.clone()),
+        Command::Reload(args) => Some(args.config.clone()),
+        Command::Stop(args) => Some(args.config.clone()),
+        _ => None,
+    };
+    let result = run(command);
+    let unanswered = config.filter(|_| result.as_ref().is_err_and(is_unanswered));
+    let code = exit_code(result, log);
+    if let Some(config) = unanswered.and_then(|path| electrode_replica::Group::load_partial(&path).ok()) {
+        super::client_key::print_hint(&config);
+    }
+    code
+}
+
+/// Whether members that drop every request cause this error.
+fn is_unanswered(error: &CommandError) -> bool {
+    matches!(
+        error,
+        CommandError::Client(ClientError::Request(
+            RequestError::Unknown { .. } | RequestError::TryAgain { reason: "no response" }
+        )) | CommandError::Backup(backup::BackupError::NoLeader | backup::BackupError::Silent(_))
+            | CommandError::Reload(reload::ReloadError::Nobody(_) | reload::ReloadError::Silent(_))
+            | CommandError::Stop(StopError::Silent { .. })
+    )
 }
 
 /// Prints the error, if there is one, and returns the exit code.

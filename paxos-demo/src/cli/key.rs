@@ -83,7 +83,10 @@ pub(super) fn run(args: &KeyArgs, encrypt: Option<bool>) -> Result<(), KeyFileEr
         KeyArgs::Client { file, clients } => {
             edit::give_clients(file, clients)?;
             let keys = KeyFile::load(clients)?;
-            println!("{}: {keys}. Next: copy it to the clients and set client_key_file", clients.display());
+            println!(
+                "{}: {keys}. Next: copy it to the clients and members, and set client_key_file",
+                clients.display()
+            );
             return Ok(());
         }
     };

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use clap::ValueEnum;
 
 use super::commands::{CommandError, system};
-use super::{EXIT_DONE, EXIT_FAILED};
+use super::{EXIT_DONE, EXIT_FAILED, client_key};
 use crate::store::client::Client;
 use electrode_replica::client::membership::Member;
 use electrode_replica::core::status::{RoleName, Status};
@@ -78,6 +78,9 @@ pub(super) fn status(
     if let Some(obstacle) = &obstacle {
         eprintln!("error: it is not safe to stop a replica now: {obstacle}");
     }
+    if statuses.iter().all(Option::is_none) {
+        client_key::print_hint(&config);
+    }
     // Whoever waits for a moment has it, also if a replica is silent.
     let answers = |id: &usize| statuses.get(*id).is_some_and(Option::is_some);
     let is_well = if wait.is_some() {
@@ -96,6 +99,7 @@ struct Versioned<'a> {
 }
 
 fn print(statuses: &[Option<NodeStatus>], config: &ClusterConfig, members: &[Member]) {
+    let client_keys = client_key::load(config);
     for (id, status) in statuses.iter().enumerate() {
         let address = config.place(id);
         let Some(NodeStatus { replica, node }) = status else {
@@ -125,7 +129,9 @@ fn print(statuses: &[Option<NodeStatus>], config: &ClusterConfig, members: &[Mem
             replica.digest,
             node.backend,
             node.hook,
-            node.keys.as_ref().map_or_else(String::new, |keys| format!(", authenticated: {keys}")),
+            node.keys.as_ref().map_or_else(String::new, |keys| {
+                format!(", authenticated: {keys}{}", client_key::encryption(keys, client_keys.as_ref()))
+            }),
             node.bypassed.as_ref().map_or_else(String::new, |why| format!(", fast path bypassed: {why}")),
             members
                 .get(id)

@@ -33,7 +33,7 @@ fn a_file_is_taken_over_or_refused_whole() {
     assert_eq!(bounds(), [Some(5_000_000); 3]);
 
     let (code, said) = reload("state_bytes_max = 5000000", &["--id", "1"]);
-    assert_eq!((code, &*said), (0, "Replica 1: reloaded cluster.toml: nothing has changed\n"));
+    assert_eq!((code, &*said), (0, "Replica 1: reloaded cluster.toml: no setting has changed\n"));
     let (code, said) = reload("", &["--id", "3"]);
     assert!(code == 1 && said.contains('3'), "{said}");
 

@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{FlockOperation, flock};
@@ -22,7 +22,10 @@ impl<'a> PendingFile<'a> {
         }
         let mut path = target.to_owned();
         path.as_mut_os_string().push(".part");
-        let file = File::options().read(true).write(true).create(true).truncate(false).open(&path)?;
+        // A replacement must not be more accessible than the old backup. The umask applies too.
+        let mode = target.metadata().map_or(0o666, |old| old.mode() & 0o066 | 0o600);
+        let file =
+            File::options().mode(mode).read(true).write(true).create(true).truncate(false).open(&path)?;
         // Other errors mean that the file system has no locks.
         let is_locked =
             flock(&file, FlockOperation::NonBlockingLockExclusive) == Err(rustix::io::Errno::WOULDBLOCK);

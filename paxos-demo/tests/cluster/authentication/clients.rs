@@ -1,6 +1,7 @@
 //! Clients that need a key, too.
 
 use std::fs::{read_to_string, write};
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 
@@ -23,7 +24,7 @@ fn who_has_no_key_is_not_heard() {
     // Neither the group's own file nor anything else is written over.
     let notes = at("notes.txt");
     write(&notes, "mine").unwrap();
-    std::fs::set_permissions(&notes, std::os::unix::fs::PermissionsExt::from_mode(0o600)).unwrap();
+    std::fs::set_permissions(&notes, PermissionsExt::from_mode(0o600)).unwrap();
     for taken in [&members, &notes] {
         let before = std::fs::read(taken).unwrap();
         let refused =
@@ -68,10 +69,36 @@ fn who_has_no_key_is_not_heard() {
     key(&["client"], &[&other, &others]);
     let with_other = at("with-other.toml");
     write(&with_other, text.replace("clients.toml", "others.toml")).unwrap();
-    for config in [&without, &with_other] {
-        assert!(!ask(config, "400", &["get", "k"]).status.success());
-        assert!(!ask(config, "400", &["put", "k", "w"]).status.success());
+    for (config, hint) in [(&without, "used no client key"), (&with_other, "used key 1 from")] {
+        for request in [&["get", "k"][..], &["put", "k", "w"], &["status"]] {
+            let output = ask(config, "400", request);
+            assert!(!output.status.success() && stderr(&output).contains(hint), "{output:?}");
+        }
     }
+    let command =
+        |config: &Path, words: &[&str]| run(&[words, &["--config", config.to_str().unwrap()]].concat());
+    let backup = ["backup", notes.to_str().unwrap()];
+    for words in [&backup[..], &["reload"], &["stop", "--id", "0"]] {
+        let output = command(&with_other, words);
+        assert!(!output.status.success() && stderr(&output).contains("others.toml"), "{output:?}");
+    }
+    assert!(command(&config, &backup).status.success());
+    assert_eq!(
+        notes.metadata().unwrap().permissions().mode() & 0o777,
+        0o600,
+        "a replaced file stays private"
+    );
+    let check = |config: &Path| run(&["check", config.to_str().unwrap()]);
+    assert!(stderr(&check(&with_other)).contains("key 1 matches no key"));
+    let report = stdout(&check(&config));
+    assert!(
+        report.ends_with(
+            "key 1 matches the key file\nAlready running, and can restart here: replica 0, 1, 2\n"
+        ),
+        "{report}"
+    );
+    let status = || stdout(&ask(&config, "5000", &["status"]));
+    assert!(!status().contains("encrypt"));
 
     // The group's key changes, and the clients' with it.
     let renew = |said: &str| {
@@ -82,7 +109,8 @@ fn who_has_no_key_is_not_heard() {
         }
     };
     key(&["add"], &[&members]);
-    renew("accepts 1 and 2, sends with 1");
+    let report = stdout(&command(&config, &["reload"]));
+    assert!(report.starts_with("Replica 0: keys: accepts 1 and 2, sends with 1"), "{report}");
     let add = Command::new(program()).args(["key", "send"]).arg(&members).arg("2").output().unwrap();
     assert!(add.status.success());
     renew("accepts 1 and 2, sends with 2");
@@ -96,4 +124,17 @@ fn who_has_no_key_is_not_heard() {
     assert_eq!(Redis::connect(resp.parse().unwrap()).call(&["GET", "k"]), "v");
     write(&with_other, text.replace("clients.toml", "old.toml")).unwrap();
     assert!(!ask(&with_other, "400", &["get", "k"]).status.success());
+    assert!(stderr(&check(&with_other)).contains("key 1 matches no key"));
+
+    let file = members.to_str().unwrap();
+    for (step, shown) in [
+        (["add", file, "--encrypt"], "sends with 2, key 3 encrypts"),
+        (["send", file, "3"], "sends with 3, key 3 encrypts"),
+        (["drop", file, "2"], "sends with 3, encrypted"),
+    ] {
+        key(&step, &[]);
+        assert!(command(&config, &["reload"]).status.success());
+        key(&["client"], &[&members, &clients]);
+        assert!(status().contains(shown), "{}", status());
+    }
 }

@@ -59,7 +59,7 @@ fn behind_nat(has_capabilities: bool) {
         assert!(has_capabilities || pod.count("tx_ack") == 0);
     }
     assert!(pods[1].exec("member save").contains("up to date"), "members report their advertised addresses");
-    assert!(pods[0].exec("check cluster.toml").contains("Can start here: replica 0"));
+    assert!(pods[0].exec("check cluster.toml").contains("can restart here: replica 0"));
     assert!(pods[1].exec("reload").starts_with("Replica 1: "));
     // Replicas 1 and 2 have the same listen address and the same PID.
     pods[1].try_exec("stop --id 2 --force").unwrap_err();

@@ -68,8 +68,9 @@ impl Reloader {
         now: u64,
     ) {
         if let Some((keys, report)) = self.keys_result.take() {
-            // Errors come first, because the status truncates the report.
-            reports.insert(usize::from(keys.is_ok()), report);
+            // Errors come first, because the status truncates the report. Unchanged settings come after the keys.
+            let keys_first = keys.is_err() || result.as_ref().is_ok_and(Vec::is_empty);
+            reports.insert(usize::from(!keys_first), report);
             result = keys.and(result);
         }
         let count = self.last.count.wrapping_add(1);
@@ -129,7 +130,7 @@ impl<M: StateMachine> Driver<M> {
             group.state_bytes_max.into_iter().for_each(|bytes| self.replica.set_state_bytes_max(bytes));
         }
         let line = match &result {
-            Ok(changes) if changes.is_empty() => "reloaded cluster.toml: nothing has changed".into(),
+            Ok(changes) if changes.is_empty() => "reloaded cluster.toml: no setting has changed".into(),
             Ok(changes) => format!("reloaded cluster.toml: {}", changes.join(", ")),
             Err(error) => format!("{error}. All settings are unchanged"),
         };

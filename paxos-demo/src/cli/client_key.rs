@@ -1,0 +1,56 @@
+//! Diagnostics for the client key. Members silently drop requests with a wrong key, which looks like an outage.
+
+use std::path::Path;
+
+use electrode::auth::Key;
+use electrode_replica::node::config::ClusterConfig;
+use electrode_replica::node::key_file::{KeyFile, KeyIds};
+
+/// The keys in `client_key_file`, if it is set and readable.
+pub(super) fn load(config: &ClusterConfig) -> Option<KeyFile> {
+    KeyFile::load(config.client_key_file.as_ref()?).ok()
+}
+
+/// Names the client key as a possible cause of a missing response, if the group uses keys.
+pub(super) fn print_hint(config: &ClusterConfig) {
+    if let Some((path, file)) = config.client_key_file.as_ref().zip(load(config)) {
+        eprintln!(
+            "note: members do not respond to an outdated or wrong client key. This command used key {} from {}; \
+             `paxos-demo key client` derives the current one",
+            file.ids().sends,
+            path.display()
+        );
+    } else if config.key_file.is_some() && config.client_key_file.is_none() {
+        eprintln!(
+            "note: this command used no client key. If the members set client_key_file, they do not respond without it"
+        );
+    }
+}
+
+/// Reports whether members that hold `members` accept the client key in `path`.
+pub(super) fn check(path: &Path, members: &KeyFile) {
+    const REMEDY: &str = "`client`, `backup`, `reload` and `stop` need the current client key: derive it with `paxos-demo key client`";
+    match KeyFile::load(path).map(|file| file.keys().sends_with().clone()) {
+        Ok(key) if members.keys().for_clients().slots().iter().flatten().any(|known| *known == key) => {
+            println!("client key file {}: key {} matches the key file", path.display(), key.id());
+        }
+        Ok(key) => eprintln!(
+            "warning: client key file {}: key {} matches no key in the key file. {REMEDY}",
+            path.display(),
+            key.id()
+        ),
+        Err(error) => eprintln!("warning: {error}. {REMEDY}"),
+    }
+}
+
+/// A suffix for a replica's key IDs that says which encrypt. A status has only IDs, so this covers only the keys in `clients`.
+pub(super) fn encryption(held: &KeyIds, clients: Option<&KeyFile>) -> String {
+    let known = clients.into_iter().flat_map(|file| file.keys().slots()).flatten();
+    let encrypting: Vec<u32> =
+        known.filter(Key::encrypts).map(|key| key.id()).filter(|id| held.accepts.contains(id)).collect();
+    match encrypting.first() {
+        None => String::new(),
+        Some(_) if encrypting.len() == held.accepts.len() => ", encrypted".into(),
+        Some(id) => format!(", key {id} encrypts"),
+    }
+}
