@@ -4,8 +4,10 @@ use std::io;
 use std::net::{SocketAddr, UdpSocket};
 
 use electrode::config::placeholder;
+use electrode::types::ReplicaId;
 
 use crate::config::group::Group;
+use crate::wire::place::Places;
 
 impl Group {
     /// Returns the address that `member` binds if it runs on this host. Nothing is sent.
@@ -45,4 +47,70 @@ pub(super) fn for_endpoint(advertised: &[SocketAddr], me: usize, bound: SocketAd
         _ => *address,
     };
     advertised.iter().enumerate().map(translate).collect()
+}
+
+/// Leaves a member unresolved if only the log has an address for it, and another member now has that address.
+/// Conflicts between explicit addresses remain, so that the endpoint rejects them.
+pub(super) fn drop_reassigned(members: &mut [SocketAddr], listed: &[SocketAddr], places: &Places) {
+    let (located, removed) = (members.to_vec(), places.removed());
+    for (member, unresolved) in listed.iter().enumerate().filter(|(_, address)| address.ip().is_unspecified())
+    {
+        let mut others =
+            (0..located.len()).filter(|other| *other != member && !removed.contains(ReplicaId(*other as u8)));
+        if others.any(|other| located[other] == located[member]) {
+            members[member] = *unresolved;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use electrode::types::OpNumber;
+
+    use super::*;
+
+    /// Host 0 stands for an unresolved name.
+    fn at(host: u8) -> SocketAddr {
+        ([host; 4], 7100).into()
+    }
+
+    fn log(places: &mut Places, member: u8, address: SocketAddr, is_removal: bool) {
+        let place = places.next(ReplicaId(member), OpNumber(places.sum() + 1), Some(address), address);
+        places.learn([&if is_removal { place.into_tombstone() } else { place }]);
+    }
+
+    fn locate(places: &Places, listed: [u8; 3]) -> Vec<SocketAddr> {
+        let mut members = places.locate(&listed.map(at));
+        drop_reassigned(&mut members, &listed.map(at), places);
+        members
+    }
+
+    #[test]
+    fn an_unresolved_member_keeps_its_logged_address_until_another_has_it() {
+        let mut places = Places::default();
+        log(&mut places, 2, at(3), false);
+        assert_eq!(locate(&places, [1, 2, 0]), [1, 2, 3].map(at));
+        for listed in [[1, 3, 0], [3, 2, 0], [1, 3, 4], [1, 3, 3]] {
+            assert_eq!(locate(&places, listed), listed.map(at));
+        }
+        log(&mut places, 1, at(3), false);
+        assert_eq!(locate(&places, [1, 0, 0]), [1, 0, 0].map(at));
+        log(&mut places, 1, at(3), true);
+        assert_eq!(locate(&places, [1, 0, 0]), [1, 0, 3].map(at));
+    }
+
+    #[test]
+    fn a_logged_placeholder_or_wildcard_is_usable_and_never_overrides_dns() {
+        for (logged, is_removal) in [(placeholder(at(1), 2), false), (at(0), true)] {
+            let mut places = Places::default();
+            log(&mut places, 2, logged, is_removal);
+            assert_eq!(locate(&places, [1, 2, 3]), [1, 2, 3].map(at));
+            for members in [locate(&places, [1, 2, 0]), places.locate(&[at(1), at(2)])] {
+                for me in 0..2 {
+                    let targets = for_endpoint(&members, me, members[me]);
+                    electrode::config::EndpointConfig::new(targets, ReplicaId(me as u8)).validate().unwrap();
+                }
+            }
+        }
+    }
 }

@@ -46,18 +46,6 @@ pub fn load(path: &Path, data_dir: Option<&Path>, mut tell: impl FnMut(&str)) ->
     }
 }
 
-impl Group {
-    /// Like [`Self::load`], but blocks until all host names resolve, and tells `on_wait` which one does not.
-    /// A name that has disappeared keeps the address that the node in `data_dir` last started with.
-    pub fn load_when_resolved(
-        path: &Path,
-        data_dir: Option<&Path>,
-        on_wait: impl FnMut(&str),
-    ) -> Result<Self, ConfigError> {
-        load(path, data_dir, on_wait)
-    }
-}
-
 /// Writes down where the hosts of a group are, for [`load`].
 pub fn remember(group: &Group, data_dir: &Path) -> io::Result<()> {
     let mut book = book(group);
@@ -177,6 +165,20 @@ impl Names {
         if addresses.is_empty() { hosts::nobody(host) } else { Ok(addresses) }
     }
 
+    /// Returns another member that has the address and port to which the name of `member` currently resolves.
+    pub fn conflict(&self, group: &Group, member: usize) -> Option<usize> {
+        let answers = lock(&self.shared.answers);
+        let resolved = |member| match answers.get(hosts::split(group.host_names.addresses.get(&member)?).0) {
+            Some(Answer::Known(ips)) => Some(ips),
+            _ => None,
+        };
+        let (ips, port) = (resolved(member)?, group.replicas[member].port());
+        group.replicas.iter().enumerate().position(|(other, address)| {
+            let mut theirs = resolved(other).into_iter().flatten().copied().chain([address.ip()]);
+            other != member && address.port() == port && theirs.any(|ip| ips.contains(&ip))
+        })
+    }
+
     /// Begins to look.
     pub fn follow(&self) -> io::Result<()> {
         let (shared, (wake, woken)) = (Arc::clone(&self.shared), sync_channel(1));
@@ -246,17 +248,21 @@ mod tests {
             crate::ClusterConfig::parse(&format!("group = 1\nreplicas = [{entries}]")).unwrap().into();
         let ip = |host| IpAddr::from([host; 4]);
         let (known, stale) = (|host| Answer::Known(vec![ip(host)]), |host| Answer::Stale(vec![ip(host)]));
-        for (answers, expected) in [
-            ([known(1), known(2), stale(3)], [1, 2, 3]),
-            ([known(1), known(3), stale(3)], [1, 3, 0]),
-            ([known(1), known(3), known(3)], [1, 0, 0]),
-            ([known(1), known(1), stale(1)], [1, 0, 0]),
-            ([stale(1), known(1), known(3)], [1, 0, 3]),
+        for (answers, expected, conflict) in [
+            ([known(1), known(2), stale(3)], [1, 2, 3], None),
+            ([known(1), known(3), stale(3)], [1, 3, 0], None),
+            ([known(1), stale(3), known(3)], [1, 0, 3], None),
+            ([known(1), known(3), known(3)], [1, 0, 0], Some(2)),
+            ([known(1), known(1), stale(1)], [1, 0, 0], Some(0)),
+            ([stale(1), known(1), known(3)], [1, 0, 3], Some(0)),
         ] {
             let names = Names::new(&group);
             lock(&names.shared.answers).values_mut().zip(answers).for_each(|(slot, answer)| *slot = answer);
             let found = group.locate(&mut |host| names.look_up_for(&group, 0, host)).unwrap();
             assert_eq!(found, expected.map(|host| (ip(host), 7100).into()));
+            let mut located = group.clone();
+            located.replicas = found;
+            assert_eq!(names.conflict(&located, 1), conflict);
         }
     }
 

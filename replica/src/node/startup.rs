@@ -188,10 +188,10 @@ impl Startup {
         if !self.joins || has_state? {
             return Ok(Attempt::Ready(group.into(), StartMode::Restart));
         }
-        self.take_census(group)
+        self.take_census(group, &names)
     }
 
-    fn take_census(&mut self, group: Group) -> Result<Attempt, OpenError> {
+    fn take_census(&mut self, group: Group, names: &Names) -> Result<Attempt, OpenError> {
         let peers = session::Group::new(&group);
         if let Some(file) = group.key_file.clone() {
             KeySource::new(file, Arc::default())
@@ -214,7 +214,13 @@ impl Startup {
         if let Some(mode) = census.run(&peers, group.auto_bootstrap, deadline).map_err(failed)? {
             return Ok(Attempt::Ready(group.into(), mode));
         }
-        let describe = |member: ReplicaId| format!("replica {member} at {}", group.place(member.index()));
+        let describe = |member: ReplicaId| match names.conflict(&group, member.index()) {
+            Some(other) if group.replicas[member.index()].ip().is_unspecified() => format!(
+                "replica {member} at {} (resolves to the same address and port as replica {other}: check DNS)",
+                group.host_names.addresses[&member.index()]
+            ),
+            _ => format!("replica {member} at {}", group.place(member.index())),
+        };
         let missing: Vec<_> = census.missing(&peers).iter().map(describe).collect();
         self.census = Some((key, census));
         Ok(Attempt::Waiting(match missing.is_empty() {
@@ -234,4 +240,29 @@ fn is_local(mut address: SocketAddr) -> bool {
     address.set_port(0);
     let is_foreign = UdpSocket::bind(address).is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable);
     !address.ip().is_unspecified() && !is_foreign
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn resolve_now_provides_a_fallback_that_never_overrides_the_resolver() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("cluster.toml");
+        std::fs::write(&file, "group = 1\nreplicas = [{ index = 0, address = 'localhost:7100' }]").unwrap();
+        let mut startup = Startup::new(file, 0).unwrap();
+        startup.resolve_now();
+        let saved = startup.earlier.insert("localhost".into(), vec![[127, 0, 0, 9].into()]).unwrap();
+
+        // A name with a NUL byte fails to resolve without a DNS query.
+        let mut group = startup.settings().clone();
+        group.host_names.addresses.insert(0, "gone\0:7100".into());
+        let look_up = |earlier| Names::resolve(&group, None, &earlier).look_up("gone\0").ok();
+        assert_eq!(look_up([].into()), None);
+        assert_eq!(look_up([("gone\0".into(), saved.clone())].into()).as_ref(), Some(&saved));
+
+        let (group, _) = startup.wait(|reason| panic!("{reason}")).unwrap();
+        assert!(saved.contains(&group.replicas[0].ip()));
+    }
 }

@@ -35,6 +35,7 @@ fn pid_1_answers_signals_and_probes_while_it_waits() {
         (&[][..], "cannot resolve 'electrode-"),
         (&[(0, 4), (1, 5)], "is not an address of this host"),
         (&[(0, 0), (1, 1)], "replica 2 at electrode-2.electrode.:7100 (unresolved)"),
+        (&[(0, 0), (1, 1), (2, 1)], "resolves to the same address and port as replica 1"),
     ] {
         site.publish(records);
         let other = site.start(1, 1);
@@ -47,11 +48,16 @@ fn pid_1_answers_signals_and_probes_while_it_waits() {
     }
     assert!(!site.has_state(0) && !site.has_state(1));
 
-    // The first start is interrupted after pod 0 has bootstrapped.
+    // The first start is interrupted after pod 0 has bootstrapped. Pods 1 and 2 never run together, so they cannot bootstrap.
     site.publish(&[(0, 0), (1, 1), (2, 2)]);
-    let others = [1, 2].map(|id| site.start(id, id));
+    let other = site.start(1, 1);
+    [&pod, &other].iter().for_each(|pod| pod.await_obstacle("Waiting for replica 2"));
+    other.terminate();
+    let other = site.start(2, 2);
     wait_for("a state file", || site.has_state(0).then_some(()));
-    drop((pod, others));
+    other.await_obstacle("Waiting for replica 1");
+    drop((pod, other));
+    assert!(!site.has_state(1) && !site.has_state(2));
     site.form()[2].assert_serves();
 }
 
@@ -188,12 +194,36 @@ fn a_pod_is_added_with_the_same_command_line() {
     // As a voter, it loses its disk and its address.
     drop(added);
     site.lose_disk(3);
+    // A replacement takes its incarnation from the clock, in steps of 500 ms, and must exceed that of its predecessor.
+    std::thread::sleep(std::time::Duration::from_millis(500));
     site.publish(&[(0, 0), (1, 1), (2, 2), (3, 4)]);
     let added = site.start(3, 4);
     added.assert_serves();
     let [zero, _one, _two] = pods;
     drop(zero);
     assert_eq!(added.redis().call(&["INCR", "votes"]), ":1");
+}
+
+#[test]
+fn a_pod_gets_the_logged_address_of_a_member_whose_name_is_gone() {
+    if !privileged("a_pod_gets_the_logged_address_of_a_member_whose_name_is_gone") {
+        return;
+    }
+    let site = Site::without_capabilities();
+    let entry = "[[replicas]]\nindex = 3\naddress = 'electrode-3.electrode:7100'\nvotes = false\n";
+    site.configure(&(manifest::cluster_toml() + entry));
+    site.publish(&[(0, 0), (1, 1), (2, 2), (3, 3)]);
+    let [zero, _one, two, three] = [0, 1, 2, 3].map(|id| site.start(id, id));
+    three.await_ready();
+    zero.exec(&format!("member add 3 {}:7100", site.fabric.host(3).addr()));
+    drop((two, three));
+
+    // The quorum of three needs pod 2 at its new address.
+    site.publish(&[(0, 0), (1, 1), (2, 3)]);
+    let two = site.start(2, 3);
+    two.await_ready();
+    zero.exec("member forget 3");
+    assert_eq!(two.redis().call(&["INCR", "votes"]), ":1");
 }
 
 #[test]

@@ -19,7 +19,7 @@ impl<M: StateMachine> Driver<M> {
     pub fn change_place(&mut self, member: ReplicaId, to: SocketAddr, only_tries: bool) -> VoteChange {
         self.count_acks();
         let Self { endpoint, replica, advertised, .. } = self;
-        // Older releases cannot follow an unspecified address in the log, so placeholders stay.
+        // Older releases cannot follow an unspecified address in the log, so placeholders stay. A resolved name overrides them.
         let (now, me, mut members) =
             (endpoint.now_ns(), replica.config().me.index(), endpoint.members().to_vec());
         members[me] = advertised[me];
@@ -56,6 +56,7 @@ impl<M: StateMachine> Driver<M> {
         let (me, before) = (self.replica.config().me.index(), self.advertised.clone());
         let mut members = self.replica.places().locate(&listed);
         let own = std::mem::replace(&mut members[me], before[me]);
+        addresses::drop_reassigned(&mut members, &listed, self.replica.places());
         let bound = self.endpoint.members()[me];
         let mut targets = addresses::for_endpoint(&members, me, bound);
         // The log keeps the address of a removed member, which DNS may since have given to another.

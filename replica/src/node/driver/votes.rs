@@ -105,6 +105,7 @@ impl<M: StateMachine> Driver<M> {
     /// Takes the next step to remove a member for good.
     pub fn remove_member(&mut self, member: ReplicaId, dry_run: bool) -> VoteChange {
         self.count_acks();
+        // Unspecified if the name is gone. Every release that supports removal accepts that in the log.
         let address = self.advertised.get(member.index()).copied();
         self.replica.remove_member(self.endpoint.now_ns(), member, address, dry_run)
     }
