@@ -215,6 +215,8 @@ fn a_pod_gets_the_logged_address_of_a_member_whose_name_is_gone() {
     site.publish(&[(0, 0), (1, 1), (2, 2), (3, 3)]);
     let [zero, _one, two, three] = [0, 1, 2, 3].map(|id| site.start(id, id));
     three.await_ready();
+    // Removal needs protocol version 3, which the group may lack if it formed before its learner started.
+    zero.exec("member upgrade");
     zero.exec(&format!("member add 3 {}:7100", site.fabric.host(3).addr()));
     drop((two, three));
 
