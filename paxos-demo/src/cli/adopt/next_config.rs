@@ -6,6 +6,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use electrode::types::ReplicaId;
+use electrode_replica::Group;
 use electrode_replica::core::Electorate;
 use electrode_replica::node::config::ClusterConfig;
 use electrode_replica::wire::place::Places;
@@ -76,7 +77,9 @@ impl<'a> NextConfig<'a> {
             std::fs::read_to_string(old_path)?.parse().map_err(io::Error::other)?;
         document["group"] = value(i64::from(old.group.checked_add(1).unwrap_or(1)));
         document.remove("replicas");
-        document["replicas"] = (0..).zip(members).map(table).collect::<ArrayOfTables>().into();
+        let old_group = Group::load_partial(old_path).map_err(io::Error::other)?;
+        let tables = (0..).zip(members).map(|(index, member)| table(index, member, &old_group));
+        document["replicas"] = tables.collect::<ArrayOfTables>().into();
         if directory(old_path)? != directory(self.path)? {
             for (key, file) in [("key_file", &old.key_file), ("client_key_file", &old.client_key_file)] {
                 if let Some(file) = file {
@@ -98,10 +101,13 @@ impl<'a> NextConfig<'a> {
     }
 }
 
-fn table((index, member): (i64, &Member)) -> Table {
+fn table(index: i64, member: &Member, old: &Group) -> Table {
     let mut table = Table::new();
     table["index"] = value(index);
     table["address"] = value(&member.address);
+    if let Some(address) = old.listen_address(member.old_index as u8) {
+        table["listen_address"] = value(address.to_string());
+    }
     if !member.votes {
         table["votes"] = value(false);
     }
@@ -143,5 +149,21 @@ mod tests {
         let expected =
             ClusterConfig { group: 8, replicas: [3, 40, 5, 2].map(host).into(), observers: 1, ..old };
         assert_eq!(ClusterConfig::load(&new_path).unwrap(), expected);
+    }
+
+    #[test]
+    fn a_listen_address_follows_its_member_to_the_new_index() {
+        let dir = tempfile::tempdir().unwrap();
+        let [old_path, new_path] = ["old.toml", "new.toml"].map(|name| dir.path().join(name));
+        let text = "group = 1\nreplicas = [{ index = 0, address = '192.0.2.1:7100' }, \
+                    { index = 1, address = '192.0.2.2:7100', listen_address = '10.0.0.2:7200' }]";
+        std::fs::write(&old_path, text).unwrap();
+        let old = ClusterConfig::load(&old_path).unwrap();
+        let voters = Some(Electorate::new(OpNumber(9), ReplicaSet::from_mask(0b10)));
+        let members = members(&old, voters, &Places::default(), Some(0)).unwrap();
+        NextConfig::create(&new_path).unwrap().write(&old_path, &old, &members).unwrap();
+
+        let new = Group::load(&new_path).unwrap();
+        assert_eq!([0, 1].map(|id| new.listen_address(id)), [Some(([10, 0, 0, 2], 7200).into()), None]);
     }
 }
