@@ -130,6 +130,9 @@ pub(super) async fn manage(
             }
             Ok(Reply::Array(found))
         }
+        (b"flush", [mode]) if !matches!(&mode.to_ascii_lowercase()[..], b"sync" | b"async") => {
+            Err(Refusal::Plain("ERR SCRIPT FLUSH supports only SYNC and ASYNC"))
+        }
         (b"flush", [] | [_]) => {
             replicate(pipeline, ScriptCommand::Flush).await?;
             scripts.forget();

@@ -26,7 +26,8 @@ fn locks_and_limits_are_scripts() {
     assert_eq!(one.call(&["SET", "lock", "one", "NX", "PX", "60000"]), "+OK");
     assert_eq!(other.call(&["SET", "lock", "other", "NX", "PX", "60000"]), "(nil)");
     assert_eq!(other.call(&["EVALSHA", &hash, "1", "lock", "other"]), ":0");
-    assert_eq!(other.call(&["SCRIPT", "FLUSH"]), "+OK");
+    assert!(other.call(&["SCRIPT", "FLUSH", "one"]).starts_with("-ERR SCRIPT FLUSH"));
+    assert_eq!(other.call(&["SCRIPT", "FLUSH", "Async"]), "+OK");
     assert_eq!(eval(&mut other, RELEASE, "lock", &["other"]), ":0");
     assert_eq!(eval(&mut one, RELEASE, "lock", &["one"]), ":1");
     assert_eq!(other.call(&["EVALSHA", &hash, "1", "lock", "one"]), ":0", "EVAL has it remembered");
