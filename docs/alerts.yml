@@ -8,13 +8,13 @@ groups:
         for: 10s
         labels: { severity: page }
         annotations:
-          summary: No replica of {{ $labels.job }} leads, and nobody is served
+          summary: The group {{ $labels.job }} has no leader and serves no requests
       - alert: ElectrodeReplicaDown
         expr: up{job=~"electrode.*"} == 0 or electrode_ready == 0
         for: 2m
         labels: { severity: page }
         annotations:
-          summary: "{{ $labels.instance }} has no place in its group: one more like it, and a group of three stands still"
+          summary: "{{ $labels.instance }} is not taking part in its group. A group of three cannot tolerate another failure"
       - alert: ElectrodeMemberSilent
         expr: electrode_member_silent == 1 and on (instance) electrode_leads == 1
         for: 1m
@@ -26,7 +26,7 @@ groups:
         for: 1m
         labels: { severity: ticket }
         annotations:
-          summary: Long packets from {{ $labels.instance }} to replica {{ $labels.member }} get lost; its log has the remedy
+          summary: Large packets from {{ $labels.instance }} to replica {{ $labels.member }} get lost; its log has the remedy
       - alert: ElectrodeMemberFallsBehind
         expr: electrode_member_lag_ops > 100000
         for: 5m
@@ -38,12 +38,12 @@ groups:
         for: 5m
         labels: { severity: ticket }
         annotations:
-          summary: The state of {{ $labels.instance }} takes 90 % of what it may, and writes are refused at 100 %
+          summary: The state of {{ $labels.instance }} takes 90 % of its size limit, and writes are refused at 100 %
       - alert: ElectrodeDiverged
         expr: electrode_diverged == 1
         labels: { severity: page }
         annotations:
-          summary: The state of {{ $labels.instance }} is not what its group agreed on
+          summary: The state of {{ $labels.instance }} has diverged from its group
       - alert: ElectrodeLeadersChange
         expr: changes(electrode_view[10m]) > 5
         labels: { severity: ticket }

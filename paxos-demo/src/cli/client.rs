@@ -7,7 +7,7 @@ use clap::{Args, Subcommand};
 use super::status::Moment;
 
 /// What scripts rely on.
-const EXIT_CODES: &str = "Exit codes: 0 success, 1 failure (`status`: a replica does not respond, or `--wait` timed out), 2 usage \
+const EXIT_CODES: &str = "Exit codes: 0 success, 1 failure (`status`: a voter does not respond, or `--wait` timed out), 2 usage \
  error, 3 `get` found no such key";
 
 /// Options of `client`.

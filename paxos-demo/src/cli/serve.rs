@@ -79,7 +79,7 @@ pub enum ServeError {
     Certificate(#[from] CertificateError),
     /// Anybody could come in.
     #[error(
-        "the group is authenticated, but remote Redis clients would need no password on {0}: specify \
+        "cluster.toml sets `protected`, but remote Redis clients would need no password on {0}: specify \
          --resp-passwords, or listen on 127.0.0.1"
     )]
     Open(SocketAddr),

@@ -71,7 +71,7 @@ impl fmt::Display for KeyIds {
 pub enum KeyFileError {
     /// It cannot be read.
     #[error(
-        "cannot read the key file {}: {source}; it must belong to the user that the replica runs as",
+        "cannot read the key file {}: {source}; the user that the replica runs as must be able to read it",
         path.display()
     )]
     Read {
