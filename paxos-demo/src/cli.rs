@@ -102,7 +102,8 @@ pub fn main() -> u8 {
     if let Some(member) = matches.subcommand_matches("member")
         && let Ok(request) = member::LaterRequest::from_arg_matches(member)
     {
-        return commands::exit_code(request.run(member).map(|()| EXIT_DONE), None);
+        let config = member.get_one::<std::path::PathBuf>("config").expect("it has a default");
+        return commands::client_exit_code(request.run(member).map(|()| EXIT_DONE), config);
     }
     if let Some(replica) = matches.subcommand_matches("replica") {
         let args = ReplicaArgs::from_arg_matches(replica).unwrap_or_else(|error| error.exit());
@@ -114,7 +115,10 @@ pub fn main() -> u8 {
         Program::Released(command) => testbed::run(*command, &matches),
         #[cfg(electrode_server)]
         Program::Released(command) => commands::run_and_say(*command),
-        Program::Recover(args) => commands::exit_code(recover::recover(&args).map(|()| EXIT_DONE), None),
+        Program::Recover(args) => {
+            let result = recover::recover(&args).map_err(Into::into);
+            commands::client_exit_code(result.map(|()| EXIT_DONE), &args.config)
+        }
     }
 }
 

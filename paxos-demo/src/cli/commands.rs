@@ -1,6 +1,8 @@
 //! What each subcommand does: one call each, and the exit code.
 
+use std::error::Error;
 use std::io;
+use std::path::Path;
 use std::time::Duration;
 
 use crate::cli::serve::{self, ServeError};
@@ -12,6 +14,7 @@ use crate::store::client::{Client, ClientError};
 use crate::store::session::{Group, RequestError};
 use electrode_replica::node::config::{ClusterConfig, ConfigError};
 use electrode_replica::node::key_file::KeyFileError;
+use electrode_replica::{MembershipError, Reason, RecoveryError};
 
 /// Why a command failed: the text is for people.
 #[derive(Debug, thiserror::Error)]
@@ -89,31 +92,45 @@ pub(super) fn system(action: &'static str) -> impl FnOnce(io::Error) -> CommandE
 pub fn run_and_say(command: Command) -> u8 {
     let log = if let Command::Replica(args) = &command { Some(args.log) } else { None };
     let config = match &command {
-        Command::Client(args) => Some(args.config.clone()),
-        Command::Backup(args) => Some(args.config.clone()),
-        Command::Reload(args) => Some(args.config.clone()),
-        Command::Stop(args) => Some(args.config.clone()),
-        _ => None,
+        Command::Client(args) => args.config.clone(),
+        Command::Member(args) => args.config.clone(),
+        Command::Backup(args) => args.config.clone(),
+        Command::Restore(args) => args.config.clone(),
+        Command::Reload(args) => args.config.clone(),
+        Command::Stop(args) => args.config.clone(),
+        _ => return exit_code(run(command), log),
     };
-    let result = run(command);
-    let unanswered = config.filter(|_| result.as_ref().is_err_and(is_unanswered));
-    let code = exit_code(result, log);
-    if let Some(config) = unanswered.and_then(|path| electrode_replica::Group::load_partial(&path).ok()) {
+    client_exit_code(run(command).map_err(Into::into), &config)
+}
+
+/// [`exit_code`] for a command that sends requests to the group in `config`. Names the client key if no member responded.
+pub(super) fn client_exit_code(result: Result<u8, Box<dyn Error>>, config: &Path) -> u8 {
+    let unanswered = result.as_ref().is_err_and(|error| is_unanswered(error.as_ref()));
+    let code = exit_code(result, None);
+    if unanswered && let Ok(config) = electrode_replica::Group::load_partial(config) {
         super::client_key::print_hint(&config);
     }
     code
 }
 
 /// Whether members that drop every request cause this error.
-fn is_unanswered(error: &CommandError) -> bool {
+fn is_unanswered(error: &(dyn Error + 'static)) -> bool {
     matches!(
-        error,
-        CommandError::Client(ClientError::Request(
-            RequestError::Unknown { .. } | RequestError::TryAgain { reason: "no response" }
-        )) | CommandError::Backup(backup::BackupError::NoLeader | backup::BackupError::Silent(_))
-            | CommandError::Reload(reload::ReloadError::Nobody(_) | reload::ReloadError::Silent(_))
-            | CommandError::Stop(StopError::Silent { .. })
-    )
+        error.downcast_ref(),
+        Some(
+            CommandError::Client(ClientError::Request(
+                RequestError::Unknown { .. } | RequestError::TryAgain { reason: "no response" }
+            )) | CommandError::Member(member::MemberError::Silent)
+                | CommandError::Backup(backup::BackupError::NoLeader | backup::BackupError::Silent(_))
+                | CommandError::Restore(restore::RestoreError::NotAsked(
+                    Reason::NotServed("no response") | Reason::TimedOut { .. }
+                ))
+                | CommandError::Reload(reload::ReloadError::Nobody(_) | reload::ReloadError::Silent(_))
+                | CommandError::Stop(StopError::Silent { .. })
+        )
+    ) || matches!(error.downcast_ref(), Some(MembershipError::NoLeader))
+        || matches!(error.downcast_ref(), Some(RecoveryError::Unreachable))
+        || error.source().is_some_and(is_unanswered)
 }
 
 /// Prints the error, if there is one, and returns the exit code.

@@ -14,7 +14,7 @@ use super::reach::{self, ReachError};
 pub(super) struct RecoverArgs {
     /// The group's cluster.toml.
     #[arg(long, value_name = "FILE", default_value = "cluster.toml")]
-    config: PathBuf,
+    pub(super) config: PathBuf,
     /// Show each log and what would be lost, and change nothing.
     #[arg(long)]
     dry_run: bool,

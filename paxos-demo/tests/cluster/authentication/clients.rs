@@ -68,7 +68,11 @@ fn who_has_no_key_is_not_heard() {
     key(&["new"], &[&other]);
     key(&["client"], &[&other, &others]);
     let with_other = at("with-other.toml");
-    write(&with_other, text.replace("clients.toml", "others.toml")).unwrap();
+    write(
+        &with_other,
+        text.replace("clients.toml", "others.toml") + "[timeouts]\nrequest_timeout_ms = 500\n",
+    )
+    .unwrap();
     for (config, hint) in [(&without, "used no client key"), (&with_other, "used key 1 from")] {
         for request in [&["get", "k"][..], &["put", "k", "w"], &["status"]] {
             let output = ask(config, "400", request);
@@ -78,11 +82,26 @@ fn who_has_no_key_is_not_heard() {
     let command =
         |config: &Path, words: &[&str]| run(&[words, &["--config", config.to_str().unwrap()]].concat());
     let backup = ["backup", notes.to_str().unwrap()];
-    for words in [&backup[..], &["reload"], &["stop", "--id", "0"]] {
-        let output = command(&with_other, words);
-        assert!(!output.status.success() && stderr(&output).contains("others.toml"), "{output:?}");
-    }
     assert!(command(&config, &backup).status.success());
+    let unanswered: [&[&str]; 9] = [
+        &backup,
+        &["restore", backup[1]],
+        &["reload"],
+        &["stop", "--id", "0"],
+        &["recover"],
+        &["member", "list"],
+        &["member", "remove", "2", "--timeout-s", "1"],
+        &["member", "forget", "2", "--timeout-s", "1"],
+        &["member", "upgrade", "--timeout-s", "1"],
+    ];
+    std::thread::scope(|scope| {
+        for words in unanswered {
+            scope.spawn(|| {
+                let output = command(&with_other, words);
+                assert!(!output.status.success() && stderr(&output).contains("others.toml"), "{output:?}");
+            });
+        }
+    });
     assert_eq!(
         notes.metadata().unwrap().permissions().mode() & 0o777,
         0o600,
