@@ -1,14 +1,16 @@
 //! Packets that reach their member without meeting its program: it takes them all the same, and says why they come so.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use crate::common::actor::{Actor, Prepare};
 use crate::common::capture::inject;
 use crate::common::foreign::{Foreign, command};
 use crate::common::group::{Seen, open};
 use crate::common::hosts::{DEADLINE, fabric};
+use crate::common::raw::set_option;
 use crate::common::{has_tcx, privileged};
 use electrode::Endpoint;
+use electrode::abi::Verdict;
 use electrode::config::Backend;
 use electrode::fabric::{Fabric, Family, NetNs};
 use electrode::model::frame::{self, Checksum};
@@ -155,4 +157,38 @@ fn steady_checksum_drops_are_reported_until_they_stop() {
         follower.bypassed().is_some_and(|why| why.contains("drop_checksum"))
     });
     pair.work_until("the end of the report", |follower| follower.bypassed().is_none());
+}
+
+/// An idle leader receives nothing but such batches of messages.
+#[test]
+fn coalesced_prepares_are_reported_but_coalesced_messages_are_not() {
+    if !privileged("coalesced_prepares_are_reported_but_coalesced_messages_are_not") {
+        return;
+    }
+    const THREE_CHECKS: Duration = Duration::from_millis(1600);
+    let fabric = fabric(2, Family::V4);
+    let Pair { leader, mut follower, netns, mut seen, .. } = Pair::new(&fabric);
+    let to = follower.local_addr();
+    let send = |batch: [Vec<u8>; 2]| {
+        set_option(&leader.socket, libc::SOL_UDP, libc::UDP_SEGMENT, batch[0].len() as i32);
+        leader.socket.send_to(&batch.concat(), to).unwrap();
+        std::thread::sleep(Duration::from_millis(5));
+    };
+    let test = || {
+        let since = Instant::now();
+        while since.elapsed() < THREE_CHECKS {
+            send([b"one", b"two"].map(|payload| leader.message_datagram(payload)));
+            seen.messages.clear();
+            seen.until(&mut follower, "the messages", |seen| seen.messages.len() == 2);
+            assert_eq!(follower.bypassed(), None);
+        }
+        assert!(follower.stats().unwrap().kernel(Verdict::PassFraming) > 0);
+
+        while !follower.bypassed().is_some_and(|why| why.contains("coalesced")) {
+            assert!(since.elapsed() < DEADLINE, "{:?}", follower.bypassed());
+            send([1, 1].map(|op| leader.datagram(&Prepare::op(op))));
+            seen.poll(&mut follower);
+        }
+    };
+    netns.run(test).unwrap();
 }

@@ -22,6 +22,10 @@ const LOOKS: u32 = 4;
 pub(super) struct Bypass {
     judged: u64,
     heard: u64,
+    /// The part of `heard` that is not application messages.
+    offloadable: u64,
+    /// The count of [`Verdict::PassFraming`] at the last check.
+    framing: u64,
     /// Since the program judged anything.
     missed: u64,
     /// What it had left to the stack by then, for each of [`UNFIT`].
@@ -83,17 +87,22 @@ impl Endpoint {
         let judged = count(&is_of_use);
         let unfit = UNFIT.map(|unfit| count(&|verdict| verdict == unfit));
         let heard = self.stats.heard.total() - self.stats.heard.outside;
+        let offloadable = heard - self.stats.heard.messages;
+        let framing = count(&|verdict| verdict == Verdict::PassFraming);
         let copies = self.gate.state() == GateState::Lead && self.path.carriers_met().is_some();
         let is_alone =
             copies && !self.monitor.peers(&self.config).is_empty() && self.reached_by_carrier().is_empty();
         let bypass = &mut self.monitor.bypass;
         bypass.drops.sample(judged, |dropped| count(&|verdict| verdict == dropped));
-        if judged > bypass.judged {
+        // Members send messages in GSO batches, which virtual links deliver whole. Messages go to user space in any case.
+        let passed_only_messages = framing > bypass.framing && offloadable == bypass.offloadable;
+        if judged > bypass.judged || passed_only_messages {
             (bypass.missed, bypass.reason, bypass.unfit) = (0, None, unfit);
         } else {
             bypass.missed += heard - bypass.heard;
         }
         (bypass.judged, bypass.heard) = (judged, heard);
+        (bypass.offloadable, bypass.framing) = (offloadable, framing);
         bypass.alone = if is_alone { bypass.alone.saturating_add(1) } else { 0 };
         let is_bypassed = bypass.missed >= ENOUGH;
         let matters = is_bypassed || self.sender.loses_templates() || is_alone;
