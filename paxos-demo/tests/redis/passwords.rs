@@ -123,6 +123,8 @@ fn a_password_that_looks_like_a_comment_is_reported() {
     let logged = || std::fs::read_to_string(&log).unwrap();
     let await_log = |text: &str| common::wait_for(text, || logged().contains(text).then_some(()));
     await_log("line 3 looks like a comment");
+    // The replica reads the passwords before it listens.
+    common::wait_for("the Redis listener", || std::net::TcpStream::connect(address).ok());
     let mut client = Redis::connect(address);
     assert_eq!(client.call(&["AUTH", "#s3cret"]), "+OK", "existing passwords stay valid");
 
