@@ -121,6 +121,17 @@ pub(super) fn translate(error: LibraryError) -> BackupError {
     }
 }
 
+fn member_source(config: &electrode_replica::Group, id: u8) -> Result<BackupSource, BackupError> {
+    BackupSource::member(config, id).map_err(|error| match error {
+        // An empty member does not imply an empty group.
+        LibraryError::Empty => BackupError::Io {
+            what: format!("back up replica {id}"),
+            source: io::Error::other("it has applied no op. `client status` shows which replicas have data"),
+        },
+        error => translate(error),
+    })
+}
+
 /// Copies a store into a file.
 pub fn backup(args: &BackupArgs) -> Result<(), BackupError> {
     let config = electrode_replica::Group::from(ClusterConfig::load(&args.config)?);
@@ -137,8 +148,10 @@ pub fn backup(args: &BackupArgs) -> Result<(), BackupError> {
             reach::enter(args.netns.as_deref(), &args.config, &config)?;
             // An unusable key file gets its own error and hint.
             Group::with_key_of(&config)?;
-            from.map_or_else(|| BackupSource::group(&config), |id| BackupSource::member(&config, id))
-                .map_err(translate)?
+            match from {
+                Some(id) => member_source(&config, id)?,
+                None => BackupSource::group(&config).map_err(translate)?,
+            }
         }
     };
     source.warnings().iter().for_each(|warning| eprintln!("warning: {warning}"));

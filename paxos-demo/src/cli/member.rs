@@ -230,9 +230,16 @@ impl<'a> Operator<'a> {
     fn connect(args: &'a MemberArgs) -> Result<Self, MemberError> {
         let config = ClusterConfig::load(&args.config)?;
         reach::enter(args.netns.as_deref(), &args.config, &config)?;
-        let group = Membership::connect(&config)?.timeout(Duration::from_secs(args.timeout_s));
-        let mut group = group.dry_run(args.dry_run).progress(|waits| eprintln!("{waits}"));
+        let mut group = Membership::connect(&config)?.timeout(Duration::from_secs(args.timeout_s));
         let members = group.list()?;
+        // A change waits for minutes, so the hint cannot be left to its error.
+        let mut unanswered = members.iter().all(|member| !member.answers).then(|| config.clone());
+        let group = group.dry_run(args.dry_run).progress(move |waits| {
+            eprintln!("{waits}");
+            if let Some(config) = unanswered.take() {
+                super::client_key::print_hint(&config);
+            }
+        });
         Ok(Self { args, config, group, members })
     }
 

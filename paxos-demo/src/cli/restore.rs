@@ -131,7 +131,7 @@ pub(super) fn load(file: &Path) -> Result<Service<KvStore>, RestoreError> {
 
 /// Writes all pairs of a backup that have not expired.
 pub fn restore(args: &RestoreArgs) -> Result<(), RestoreError> {
-    let group = electrode_replica::Group::load(&args.config)?;
+    let group = electrode_replica::Group::load_partial(&args.config)?;
     let service = load(&args.file)?;
     reach::enter(args.netns.as_deref(), &args.config, &group)?;
     let client = RawClient::connect(&group).map_err(io_error("open a socket".into()))?;

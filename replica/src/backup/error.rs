@@ -15,7 +15,7 @@ pub enum BackupError {
     #[error("no leader has a quorum, so a backup could miss acknowledged writes")]
     NoLeader,
     /// The source holds no op.
-    #[error("there is nothing to back up: no op was written")]
+    #[error("there is nothing to back up: the source holds no op")]
     Empty,
     /// The group has no member with this index.
     #[error("there is no replica {0}")]

@@ -93,7 +93,8 @@ pub enum News {
     /// Too few reachable voters have an intact log (D10).
     #[error(
         "this replica's log may be incomplete, so the group waits for replicas {members:?}, which may hold the missing writes. Start \
-         them. If they are lost for good, recover the group without them"
+         them. If they are running, check that they are reachable and have loaded a cluster.toml that lists this replica. \
+         Only if they are lost for good, recover the group without them"
     )]
     AwaitsLogs {
         /// The voters that have not reported.

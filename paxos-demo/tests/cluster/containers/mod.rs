@@ -154,6 +154,11 @@ fn a_majority_without_disks_forms_no_group_while_the_survivor_is_partitioned() {
         pod.await_log("paxos-demo recover`");
         assert!(pod.log().contains(REPLACES) && !pod.passes("readiness"));
     }
+    wait_for("the refusal of a backup from an empty replica", || {
+        let error = survivor.try_exec("backup /var/lib/electrode/backup --from 1").unwrap_err();
+        assert!(!error.contains("nothing was ever written"), "{error}");
+        error.contains("replica 1: it has applied no op").then_some(())
+    });
     survivor.exec("recover");
     empty.iter().for_each(Pod::assert_serves);
 }
@@ -226,6 +231,11 @@ fn a_pod_gets_the_logged_address_of_a_member_whose_name_is_gone() {
     two.await_ready();
     zero.exec("member forget 3");
     assert_eq!(two.redis().call(&["INCR", "votes"]), ":1");
+
+    zero.exec("backup /var/lib/electrode/backup");
+    assert_eq!(two.redis().call(&["INCR", "votes"]), ":2");
+    zero.exec("restore --merge /var/lib/electrode/backup");
+    assert_eq!(two.redis().call(&["GET", "votes"]), "1");
 }
 
 #[test]
