@@ -3,38 +3,23 @@
 # A guest that says nothing for this long is lost: each test that ends is a line. (Emulation is 5 to 20 times slower than
 # the machine.)
 guest_silence_seconds_max=${GUEST_SILENCE_SECONDS_MAX:-1200}
-guest_accel=${GUEST_ACCEL:-tcg,thread=multi} guest_cpu=${GUEST_CPU:-max}
+guest_cpu=${GUEST_CPU:-max}
 
-# died_of_emulation CONSOLE-FILE: whether the kernel died before our first line, or in the code that it patches whenever an XDP
-# program comes or goes: emulation on a busy machine sometimes trips over a kernel that patches itself. Silence is no such
-# death, nor is an end without a word.
-died_of_emulation() {
-    grep -qE 'Oops|Kernel panic|general protection fault|BUG: ' "$1" || return 1
-    ! grep -q '@@ release' "$1" || grep -q bpf_dispatcher_xdp_func "$1"
+# Prints QEMU's accelerator. Multi-threaded emulation in QEMU 7.2 crashes kernels that patch their own code
+# (paper-notes/kernel-facts.md). Version 10 is the oldest that was tested without this fault.
+guest_accel() {
+    local major thread=single
+    major=$(qemu-system-x86_64 --version | sed -n 's/^QEMU emulator version \([0-9]*\).*/\1/p')
+    [ "${major:-0}" -lt 10 ] || thread=multi
+    echo "${GUEST_ACCEL:-tcg,thread=$thread}"
 }
 
-# guest SERIES CONSOLE-FILE CMDLINE [ARGUMENT...]: runs until the guest powers off, or is lost. One that the emulation has killed
-# is booted again, and says so.
+# guest SERIES CONSOLE-FILE CMDLINE [ARGUMENT...]: runs the guest until it powers off, crashes or stays silent for too long.
 guest() {
-    local try
-    rm -f "$2"-not-up-*
-    for try in 1 2 3; do
-        boot_once "$@"
-        if ! died_of_emulation "$2"; then
-            [ $try = 1 ] || echo "@@ boots $try" >>"$2"
-            return 0
-        fi
-        cp "$2" "$2-not-up-$try"
-        echo "   boot $try of $1 crashed because of an emulation fault: $(tail -n 3 "$2" | tr -d '\r' | tr '\n' ' ')" >&2
-    done
-}
-
-# boot_once SERIES CONSOLE-FILE CMDLINE [ARGUMENT...]: once.
-boot_once() {
     local dir=$work/$1 console=$2 cmdline=$3 qemu silent=0 said=0 now
     shift 3
     : >"$console"
-    qemu-system-x86_64 -accel "$guest_accel" -cpu "$guest_cpu" -smp 2 -m 1536 -nodefaults -nographic -serial stdio -no-reboot \
+    qemu-system-x86_64 -accel "$(guest_accel)" -cpu "$guest_cpu" -smp 2 -m 1536 -nodefaults -nographic -serial stdio -no-reboot \
         -kernel "$dir/vmlinuz" -initrd "$dir/initrd" -append "console=ttyS0 panic=-1 quiet $cmdline" "$@" \
         </dev/null >"$console" 2>&1 &
     qemu=$!
@@ -65,7 +50,7 @@ boot_one() {
     rm -f "$dir/$name" "$dir/${name/console/said}"
     guest "$1" "$dir/$name" "${only:+elec_only=$only}"
     said "$dir/$name" >"$dir/${name/console/said}.now"
-    grep -E '^(boots|backend|because|hooks|result|VERIFIED|skipped|lost)' "$dir/${name/console/said}.now" | sed 's/^/   /'
+    grep -E '^(backend|because|hooks|result|VERIFIED|skipped|lost)' "$dir/${name/console/said}.now" | sed 's/^/   /'
     mv "$dir/${name/console/said}.now" "$dir/${name/console/said}"
     if ! grep -q '^end' "$dir/${name/console/said}"; then
         echo "   the guest did not finish; its last output:"
