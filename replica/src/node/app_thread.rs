@@ -68,16 +68,24 @@ mod tests {
 
     #[test]
     fn notices_beyond_the_queue_are_counted() {
-        let (sender, received) = sync_channel(0);
-        let (mut send, _thread) =
-            forward_notices(Box::new(move |notice| sender.send(notice.to_string()).unwrap())).unwrap();
-        (0..2 * NOTICES_MAX).for_each(|_| send(Notice::News("early")));
-        let mut texts: Vec<String> = received.iter().take(NOTICES_MAX).collect();
+        let (sender, received) = channel();
+        let (unblock, blocked) = channel::<()>();
+        let (mut send, _thread) = forward_notices(Box::new(move |notice| {
+            sender.send(notice.to_string()).unwrap();
+            let _ = blocked.recv();
+        }))
+        .unwrap();
+        // Block the thread in the callback first, so that it frees no slot during the burst.
+        send(Notice::News("first"));
+        assert_eq!(received.recv().unwrap(), "first");
+        (0..NOTICES_MAX + 7).for_each(|_| send(Notice::News("burst")));
+        drop(unblock);
+        assert_eq!(Vec::from_iter(received.iter().take(NOTICES_MAX)), ["burst"; NOTICES_MAX]);
+
         send(Notice::News("late"));
+        send(Notice::News("last"));
         drop(send);
-        texts.extend(received);
-        let [early @ .., warning, late] = &texts[..] else { panic!("{texts:?}") };
-        assert!(warning.contains(&format!("dropped {} notices", 2 * NOTICES_MAX - early.len())), "{warning}");
-        assert_eq!(late, "late");
+        let warning = "warning: dropped 7 notices, because their callback is too slow";
+        assert_eq!(Vec::from_iter(received), [warning, "late", "last"]);
     }
 }
