@@ -11,3 +11,8 @@ pub use crate::net::socket::Transport;
 pub fn kernel_programs() -> crate::Result<()> {
     crate::sys::ebpf_obstacle().map_or(Ok(()), Err)
 }
+
+/// The fast path of the UDP backend, which leaves every packet to user space.
+pub fn udp_path() -> Box<dyn FastPath> {
+    Box::new(crate::backend::udp::Udp { multicast: None })
+}

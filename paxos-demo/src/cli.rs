@@ -91,7 +91,9 @@ pub fn main() -> u8 {
     let program = Program::command().mut_subcommand("member", member::LaterRequest::augment_subcommands);
     let program = program.mut_subcommand("replica", |command| command.arg(replica::join_flag()));
     #[cfg(not(electrode_server))]
-    let program = program.mut_subcommands(testbed::augment);
+    let program = program
+        .mut_subcommands(testbed::augment)
+        .mut_subcommand("simulate", |command| command.arg(crate::simulate::operator_flag()));
     let matches = program.mut_subcommand("key", key::augment).get_matches();
     if let Some(key) = matches.subcommand_matches("key")
         && let Ok(args) = KeyArgs::from_arg_matches(key)
@@ -109,6 +111,12 @@ pub fn main() -> u8 {
         let args = ReplicaArgs::from_arg_matches(replica).unwrap_or_else(|error| error.exit());
         let result = serve::run(&args, replica.get_flag("join"));
         return commands::exit_code(result.map(|()| EXIT_DONE), Some(args.log));
+    }
+    #[cfg(not(electrode_server))]
+    if let Some(simulate) = matches.subcommand_matches("simulate").filter(|flags| flags.get_flag("operator"))
+    {
+        let args = SimulateArgs::from_arg_matches(simulate).unwrap_or_else(|error| error.exit());
+        return commands::exit_code(crate::simulate::simulate_with(&args, true), None);
     }
     match Program::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()) {
         #[cfg(not(electrode_server))]

@@ -13,6 +13,7 @@ mod tests;
 mod workload;
 
 pub use command::{SimulateError, simulate};
+pub(crate) use command::{operator_flag, simulate_with};
 pub use electrode_replica::simulate::{Coverage, Outcome, Programs, Setting, Violation};
 pub use seeds::run_seed;
 

@@ -12,9 +12,12 @@ use indicatif::{ProgressBar, ProgressStyle};
 
 use super::seeds::run_seed;
 use crate::cli::{EXIT_DONE, EXIT_FAILED, EXIT_USAGE, SimulateArgs};
+use electrode_replica::Durability;
 use electrode_replica::core::plant::{Plant, UnknownPlant};
 use electrode_replica::simulate::panics::panic_message;
-use electrode_replica::simulate::{Coverage, Outcome, PLANT_HINT, Programs, Setting};
+use electrode_replica::simulate::{Coverage, Outcome, PLANT_HINT, Programs, Setting, operator};
+
+type RunSeed = fn(u64, &Setting) -> Outcome;
 
 /// Lines of the trace that are shown with a violation.
 const LINES: usize = 60;
@@ -37,6 +40,25 @@ pub enum SimulateError {
 
 /// Runs the command; the exit code says whether a rule was broken.
 pub fn simulate(args: &SimulateArgs) -> Result<u8, SimulateError> {
+    simulate_with(args, false)
+}
+
+/// `--operator`, which [`SimulateArgs`] cannot gain because it is exhaustive and released.
+pub(crate) fn operator_flag() -> clap::Arg {
+    clap::Arg::new("operator")
+        .long("operator")
+        .action(clap::ArgAction::SetTrue)
+        .conflicts_with_all(["fast_path", "storm_ms"])
+        .help("Simulate an operator, who grows a group of 1 to 3 founders (or --replicas), replaces and restores its disks, and recovers it")
+}
+
+pub(crate) fn simulate_with(args: &SimulateArgs, has_operator: bool) -> Result<u8, SimulateError> {
+    if has_operator && args.durability == Some(Durability::Memory) {
+        eprintln!("error: --operator needs durability process or disk");
+        return Ok(EXIT_USAGE);
+    }
+    let (run_seed, command): (RunSeed, _) =
+        if has_operator { (operator::run_seed, "simulate --operator") } else { (run_seed, "simulate") };
     let mut setting = Setting {
         replicas: args.replicas.map(usize::from),
         durability: args.durability,
@@ -68,7 +90,7 @@ pub fn simulate(args: &SimulateArgs) -> Result<u8, SimulateError> {
     }
     let begun = Instant::now();
     let first = args.seed.unwrap_or(0);
-    let summary = run_seeds(first, args.seeds, &setting, args.threads);
+    let summary = run_seeds(run_seed, first, args.seeds, &setting, args.threads);
     let seconds = begun.elapsed().as_secs_f64();
     println!(
         "{} seeds starting at {first} in {seconds:.1} s: {} ops committed, {} requests completed, {:.0} s of virtual time",
@@ -78,10 +100,14 @@ pub fn simulate(args: &SimulateArgs) -> Result<u8, SimulateError> {
         summary.virtual_ns as f64 / 1e9
     );
     let Coverage { lives, views, installs, snapshots, played_back, elections } = summary.coverage;
-    println!(
-        "{lives} incarnations, {views} views started, {installs} logs installed, {snapshots} of them from a \
+    if has_operator {
+        println!("{lives} incarnations, {views} views started, {elections} membership changes");
+    } else {
+        println!(
+            "{lives} incarnations, {views} views started, {installs} logs installed, {snapshots} of them from a \
          snapshot, {played_back} frames of earlier incarnations replayed, {elections} membership changes"
-    );
+        );
+    }
     match summary.violation {
         None if args.trace && args.seeds == 1 => {
             let outcome = run_seed(first, &Setting { trace: true, ..setting });
@@ -93,7 +119,7 @@ pub fn simulate(args: &SimulateArgs) -> Result<u8, SimulateError> {
             Ok(EXIT_DONE)
         }
         Some(outcome) => {
-            report(&outcome, args, &setting);
+            report(run_seed, command, &outcome, args, &setting);
             Ok(EXIT_FAILED)
         }
     }
@@ -106,7 +132,7 @@ fn list() {
 }
 
 /// The same seed once more, this time with its trace.
-fn report(outcome: &Outcome, args: &SimulateArgs, setting: &Setting) {
+fn report(run_seed: RunSeed, command: &str, outcome: &Outcome, args: &SimulateArgs, setting: &Setting) {
     let again = run_seed(outcome.seed, &Setting { trace: true, ..*setting });
     let skip = if args.trace { 0 } else { again.lines.len().saturating_sub(LINES) };
     if skip > 0 {
@@ -120,7 +146,7 @@ fn report(outcome: &Outcome, args: &SimulateArgs, setting: &Setting) {
         println!("seed {}: {violation}", outcome.seed);
     }
     let fast_path = args.fast_path.to_possible_value().filter(|_| args.fast_path != Programs::Stepped);
-    let mut again = format!("paxos-demo simulate --seeds 1 --seed {} --trace", outcome.seed);
+    let mut again = format!("paxos-demo {command} --seeds 1 --seed {} --trace", outcome.seed);
     for (flag, value) in [
         ("--plant", args.plant.clone()),
         ("--replicas", args.replicas.map(|n| n.to_string())),
@@ -148,7 +174,13 @@ pub(super) struct Summary {
 }
 
 /// Runs seeds on all CPUs until one breaks a rule.
-pub(super) fn run_seeds(first: u64, seeds: u64, setting: &Setting, threads: Option<usize>) -> Summary {
+pub(super) fn run_seeds(
+    run_seed: RunSeed,
+    first: u64,
+    seeds: u64,
+    setting: &Setting,
+    threads: Option<usize>,
+) -> Summary {
     let threads = threads.or_else(|| thread::available_parallelism().ok().map(NonZero::get)).unwrap_or(1);
     let next = AtomicU64::new(first);
     let end = first.saturating_add(seeds);

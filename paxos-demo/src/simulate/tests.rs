@@ -50,7 +50,7 @@ fn a_seed_replays_to_the_last_event() {
 
 #[test]
 fn no_rule_is_broken() {
-    let summary = run_seeds(0, clean_seeds(), &Setting::default(), None);
+    let summary = run_seeds(run_seed, 0, clean_seeds(), &Setting::default(), None);
     if let Some(outcome) = summary.violation {
         panic!("seed {}: {}", outcome.seed, outcome.violation.expect("it has one"));
     }
@@ -137,7 +137,7 @@ fn planted_bugs_are_noticed() {
             println!("{plant}: seed {seed}, schedule {}", first + skipped as u64);
             continue;
         }
-        let summary = run_seeds(by_tier(*seed, 0), PLANT_SEEDS, &setting, None);
+        let summary = run_seeds(run_seed, by_tier(*seed, 0), PLANT_SEEDS, &setting, None);
         let outcome = summary.violation.unwrap_or_else(|| {
             panic!("{plant} ({}) went unnoticed in {PLANT_SEEDS} seeds", plant.describe())
         });

@@ -10,11 +10,11 @@ use std::time::{Duration, Instant};
 use electrode::abi::MEMBERS_MAX;
 use electrode::types::ReplicaId;
 
-pub use self::recovery::{Recovery, RecoveryError};
 use self::roll::Roll;
 use super::session::{Group, random_id};
 use super::socket::{ignore_transient, open_socket};
 use crate::config::ClusterConfig;
+pub use crate::core::identity::{Recovery, RecoveryError};
 use crate::wire::message::{ChangePlace, ChangeVote, Packet, Standing};
 use crate::wire::place::Places;
 use crate::wire::recovery::{Datagram, Request, Response, Step};

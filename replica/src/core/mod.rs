@@ -31,6 +31,7 @@ mod admin;
 mod config;
 mod context;
 mod executor;
+pub(crate) mod identity;
 mod membership;
 mod messages;
 mod news;

@@ -191,7 +191,7 @@ impl<M: StateMachine> Driver<M> {
         self.inbox.events.warn(About::default(), warning);
     }
 
-    pub(super) fn set_hints(&mut self, hints: Option<Hints>) {
+    pub(crate) fn set_hints(&mut self, hints: Option<Hints>) {
         self.inbox.events.hints = hints;
     }
 

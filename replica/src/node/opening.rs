@@ -21,7 +21,7 @@ use crate::config::key_file::KeyFileError;
 use crate::config::{ClusterConfig, ConfigError, Durability};
 use crate::core::service::Service;
 use crate::core::snapshot::encoded::ReadParts;
-use crate::core::{CLIENT_SESSIONS_MAX, Memory, ReplicaConfig, StartError};
+use crate::core::{CLIENT_SESSIONS_MAX, ReplicaConfig, StartError};
 use crate::machine::{Maker, StateMachine};
 use crate::on_disk::{CHECKPOINT_BYTES, MachineError};
 use crate::storage::{self, Empty, MemoryStorage, StorageError};
@@ -274,16 +274,13 @@ impl Opened {
             machine.open().map_err(|source| OpenError::StateMachine { dir, source })?;
             state_dirs = machine.is_durable().then(|| Arc::clone(machine.directories()));
         }
-        let storage::Opened { storage, first_life, persisted, past, log, kernel_log, .. } = stored;
+
         let machine_id = machine.machine_id();
         let machines = machines.starting_with(machine);
-        let mut config = replica_config(&group, id, persisted.incarnation);
+        let mut config = replica_config(&group, id, stored.persisted.incarnation);
         if state_dirs.is_some() {
             config.snapshot_bytes = CHECKPOINT_BYTES;
         }
-        config.born = persisted.born;
-        config.met.clone_from(&persisted.met);
-        config.past = past;
         config.begins_with_all = begins_with_all;
         config.payload_bytes_max = group.payload_bytes_max as usize;
         config.jumbo_bytes_max = group.prepare_bytes_max() as usize;
@@ -291,14 +288,9 @@ impl Opened {
         config.takes_trains = endpoint.takes_trains();
         config.follower_reads = group.follower_reads;
         config.recover_at_ns = endpoint.earlier_life_ends_ns();
-        let (view, last_normal_view) = (persisted.view, persisted.last_normal_view);
-        let memory = match group.durability {
-            _ if first_life => Memory::Nothing,
-            Durability::Disk | Durability::Process => {
-                Memory::Log { view, last_normal_view, snapshot: None, log }
-            }
-            Durability::Memory => Memory::View { view, last_normal_view },
-        };
+        // The snapshot is decoded already.
+        stored.snapshot = None;
+        let memory = stored.load_into(&mut config);
         let mut replica =
             crate::core::Replica::start_loaded(endpoint.now_ns(), config, memory, machines, loaded)?;
         if group.durability == Durability::Process {
@@ -307,7 +299,7 @@ impl Opened {
         if let Some(bytes) = state_bytes_max {
             replica.set_state_bytes_max(bytes);
         }
-        let mut driver = Driver::new(endpoint, replica, storage, group.log_slots)?;
+        let mut driver = Driver::new(endpoint, replica, stored.storage, group.log_slots)?;
         if let Some(Err(error)) = data_dir.map(|dir| storage::machine_file::record(&dir, machine_id)) {
             // A full disk must not stop a member in `memory` mode. The next start tries again.
             driver.warn(&format!("cannot record the state machine in the data directory: {error}"));
@@ -315,7 +307,7 @@ impl Opened {
         driver.advertise(group.replicas.clone());
         driver.state_dirs = state_dirs;
         driver.renew_from(keys);
-        driver.close_with(kernel_log);
+        driver.close_with(stored.kernel_log);
         driver.scale_snapshot_interval();
         Ok(driver)
     }
@@ -343,7 +335,7 @@ fn load_snapshot<M: StateMachine>(
     if op == expected { Ok(Some((service, op))) } else { Err(StartError::Misnamed(op).into()) }
 }
 
-fn endpoint_config(group: &ClusterConfig, id: ReplicaId, incarnation: u32) -> EndpointConfig {
+pub(crate) fn endpoint_config(group: &ClusterConfig, id: ReplicaId, incarnation: u32) -> EndpointConfig {
     let offloads = group.offloads;
     let mut endpoint = EndpointConfig::new(group.replicas.clone(), id);
     endpoint.group = group.group;
@@ -363,7 +355,7 @@ fn endpoint_config(group: &ClusterConfig, id: ReplicaId, incarnation: u32) -> En
     endpoint
 }
 
-fn replica_config(group: &ClusterConfig, me: ReplicaId, incarnation: u32) -> ReplicaConfig {
+pub(crate) fn replica_config(group: &ClusterConfig, me: ReplicaId, incarnation: u32) -> ReplicaConfig {
     let mut replica = ReplicaConfig::new(me, group.voters(), incarnation, group.config_hash());
     replica.observers = group.observers;
     replica.window_ops = group.window_ops();

@@ -8,13 +8,14 @@ use std::time::Instant;
 
 use electrode::types::ReplicaId;
 
-use super::census::Census;
+use super::census::CensusDriver;
 use super::key_source::KeySource;
 use super::names::{Names, TRY_AGAIN};
-use super::opening::OpenError;
+use super::opening::{OpenError, replica_config};
 use crate::client::session;
 use crate::config::group::Group;
 use crate::config::{ConfigError, Durability, hosts};
+use crate::core::identity::Finding;
 use crate::storage::{STATE_FILE, StorageError};
 
 /// How a member treats its data directory. Pass it to [`Builder::start_mode`](crate::Builder::start_mode).
@@ -59,7 +60,7 @@ pub struct Startup {
     joins: bool,
     earlier: super::names::Book,
     /// With the bound address and the configuration hash that it is valid for.
-    census: Option<((SocketAddr, u64), Census)>,
+    census: Option<((SocketAddr, u64), CensusDriver)>,
 }
 
 enum Attempt {
@@ -202,7 +203,7 @@ impl Startup {
         let key @ (address, _) = (group.bind_address(self.id).map_err(failed)?, group.wire_hash());
         let mut census = match self.census.take().filter(|(valid_for, _)| *valid_for == key) {
             Some((_, census)) => census,
-            None => match Census::open(address, ReplicaId(self.id)) {
+            None => match CensusDriver::open(address, &replica_config(&group, ReplicaId(self.id), 0)) {
                 // An IPv6 address cannot be bound during duplicate address detection.
                 Err(error) if address.is_ipv6() && error.kind() == ErrorKind::AddrNotAvailable => {
                     return Ok(Attempt::Waiting(failed(error).to_string()));
@@ -211,9 +212,7 @@ impl Startup {
             },
         };
         let deadline = Instant::now() + TRY_AGAIN;
-        if let Some(mode) = census.run(&peers, group.auto_bootstrap, deadline).map_err(failed)? {
-            return Ok(Attempt::Ready(group.into(), mode));
-        }
+        let finding = census.run(&peers, group.auto_bootstrap, deadline).map_err(failed)?;
         let describe = |member: ReplicaId| match names.conflict(&group, member.index()) {
             Some(other) if group.replicas[member.index()].ip().is_unspecified() => format!(
                 "replica {member} at {} (resolves to the same address and port as replica {other}: check DNS)",
@@ -221,16 +220,18 @@ impl Startup {
             ),
             _ => format!("replica {member} at {}", group.place(member.index())),
         };
-        let missing: Vec<_> = census.missing(&peers).iter().map(describe).collect();
+
         self.census = Some((key, census));
-        Ok(Attempt::Waiting(match missing.is_empty() {
-            true => "no member has any state, and cluster.toml sets auto_bootstrap = false. Check the volumes, or \
+        Ok(Attempt::Waiting(match finding {
+            Finding::HasRun => return Ok(Attempt::Ready(group.into(), StartMode::Replace)),
+            Finding::IsNew if group.auto_bootstrap => return Ok(Attempt::Ready(group.into(), StartMode::Bootstrap)),
+            Finding::IsNew => "no member has any state, and cluster.toml sets auto_bootstrap = false. Check the volumes, or \
                      remove that setting to form a new, empty group"
                 .into(),
-            false => format!(
+            Finding::Missing(missing) => format!(
                 "the data directory is empty, and the group may have run before. Waiting for {}, with the same \
                  cluster.toml and keys",
-                missing.join(", ")
+                missing.iter().map(describe).collect::<Vec<_>>().join(", ")
             ),
         }))
     }

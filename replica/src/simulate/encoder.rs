@@ -31,6 +31,31 @@ impl SimEncoder {
     }
 }
 
+/// Encodes each snapshot at the driver's next poll.
+#[derive(Default)]
+pub(super) struct InlineEncoder {
+    whole: VecDeque<(u64, Box<Snapshot>)>,
+    streams: VecDeque<(u64, Box<Snapshot>)>,
+}
+
+impl Encoder for InlineEncoder {
+    fn encode(&mut self, snapshot: Box<Snapshot>) {
+        self.whole.push_back((0, snapshot));
+    }
+
+    fn take(&mut self) -> Option<(OpNumber, Bytes)> {
+        first_done(&mut self.whole, 0)
+    }
+
+    fn write(&mut self, snapshot: Box<Snapshot>) {
+        self.streams.push_back((0, snapshot));
+    }
+
+    fn take_stream(&mut self) -> Option<(OpNumber, SnapshotStream)> {
+        first_done(&mut self.streams, 0).map(|(op, bytes)| (op, SnapshotStream::as_read(&bytes)))
+    }
+}
+
 /// Encoded only now: what was committed meanwhile must not show in it.
 fn first_done(queue: &mut VecDeque<(u64, Box<Snapshot>)>, now: u64) -> Option<(OpNumber, Bytes)> {
     queue.front().filter(|(done_at, _)| *done_at <= now)?;

@@ -21,6 +21,8 @@
 //!
 //! A [`story`] is told in the same world: its lines take the place of random faults.
 //!
+//! The [`operator`] runs the procedures of the manual, in a world with the production storage and without kernel programs.
+//!
 //! What must hold is checked from outside (`check`): frames, calls of fast path and disk, what is handed to
 //! the replica and what it wants done. A seed decides everything; the same seed gives the same trace.
 //!
@@ -56,6 +58,7 @@ mod kernel_path;
 mod keys;
 mod links;
 mod machine;
+pub mod operator;
 pub mod panics;
 mod processes;
 mod pump;

@@ -9,7 +9,7 @@ use electrode::types::{OpNumber, ReplicaId, View};
 
 use super::disk;
 use super::files::Files;
-use super::state_file::{StateFile, incarnation_by_clock};
+use super::state_file::{StateFile, host_entropy, incarnation_by_clock};
 use super::{Empty, Opened, Persisted, Progress, Storage, StorageError, past_file, spare};
 use crate::core::Past;
 use crate::core::log::LogEntry;
@@ -36,7 +36,8 @@ impl MemoryStorage {
             return Err(StorageError::OrphanLog { path: files.path("") });
         }
         let before = found.as_ref().map_or(0, |found| found.persisted().incarnation);
-        let begin = || StateFile::begin_life(&*files, mode, id, config_hash, found.clone(), empty);
+        let begin =
+            || StateFile::begin_life(&*files, mode, id, config_hash, found.clone(), empty, host_entropy());
         let (state, first_life) = spare::write(&*files, begin)?;
         let persisted = state.persisted().clone();
         let past =
@@ -49,7 +50,7 @@ impl MemoryStorage {
     /// A storage that keeps nothing at all, for a replica without a data directory. Such a replica has one
     /// life: started again it does not know what it promised (D3).
     pub fn without_directory(id: ReplicaId, config_hash: u64) -> Opened {
-        let incarnation = incarnation_by_clock();
+        let incarnation = incarnation_by_clock(host_entropy());
         let persisted = Persisted {
             id,
             incarnation,

@@ -26,6 +26,7 @@ mod spare;
 mod state_file;
 
 use std::io::{Read, Take};
+use std::mem::take;
 use std::os::fd::BorrowedFd;
 use std::path::Path;
 use std::sync::Arc;
@@ -46,7 +47,7 @@ pub use state_file::FILE as STATE_FILE;
 
 use crate::core::log::LogEntry;
 use crate::core::snapshot::{Snapshot, Staging};
-use crate::core::{LogState, Past};
+use crate::core::{LogState, Memory, Past, ReplicaConfig};
 use disk::{Found, Options, Owner};
 use files::{Files, RealFiles};
 
@@ -199,6 +200,22 @@ pub struct Opened {
 }
 
 impl Opened {
+    /// Moves the directory's identity into `config`, and returns its views and log.
+    pub(crate) fn load_into(&mut self, config: &mut ReplicaConfig) -> Memory {
+        let Persisted { born, view, last_normal_view, .. } = self.persisted;
+        (config.born, config.met, config.past) = (born, take(&mut self.persisted.met), take(&mut self.past));
+        match config.durable {
+            _ if self.first_life => Memory::Nothing,
+            true => Memory::Log {
+                view,
+                last_normal_view,
+                snapshot: self.snapshot.take(),
+                log: take(&mut self.log),
+            },
+            false => Memory::View { view, last_normal_view },
+        }
+    }
+
     fn new(storage: Box<dyn Storage>, first_life: bool, persisted: Persisted, past: Past) -> Self {
         Self {
             storage,
@@ -292,6 +309,31 @@ pub fn open_stepped(
     let options = Options { stepped: true, segment_bytes_max, ..Options::new(Durability::Disk) };
     disk::open(files, Owner { id, config_hash }, empty.into(), options)
         .map(|(opened, stepper)| (opened, stepper.expect("asked for")))
+}
+
+/// Like [`open_stepped`], for either mode with a log, and with a simulated date and random number.
+#[cfg(feature = "simulation")]
+pub(crate) fn open_simulated(
+    files: files::SimFiles,
+    mode: Durability,
+    config: &ReplicaConfig,
+    empty: Empty,
+    entropy: crate::core::identity::Entropy,
+) -> Result<(Opened, disk::Stepper), StorageError> {
+    let (files, owner) = (Arc::new(files), Owner { id: config.me, config_hash: config.config_hash });
+    // The loss window is measured in real time.
+    let options = Options {
+        stepped: true,
+        segment_bytes_max: 2048,
+        loss_window: Duration::MAX,
+        entropy,
+        ..Options::new(mode)
+    };
+    let (opened, stepper) = match mode {
+        Durability::Process => process::open_files(files, "/dev/null/log".into(), owner, empty, options)?,
+        _ => disk::open(files, owner, empty, options)?,
+    };
+    Ok((opened, stepper.expect("the storage is stepped")))
 }
 
 #[cfg(test)]

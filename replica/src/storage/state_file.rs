@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::files::Files;
 use super::{Empty, Persisted, StorageError, checked};
 use crate::client::session::random_id;
+use crate::core::identity::Entropy;
 use crate::storage::Durability;
 use crate::wire::compat;
 
@@ -75,14 +76,15 @@ impl StateFile {
         config_hash: u64,
         found: Option<Self>,
         empty: Empty,
+        entropy: Entropy,
     ) -> Result<(Self, bool), StorageError> {
         let lived = found.as_ref().is_some_and(|state| state.lived);
-        let clock = incarnation_by_clock();
+        let clock = incarnation_by_clock(entropy);
         let persisted = match found {
             None => {
                 let (view, last_normal_view) = (View(0), View(0));
                 let (incarnation, born) = match empty {
-                    Empty::Lost => (incarnation_of_replacement(), 1 << 31 | random_id() as u32),
+                    Empty::Lost => (incarnation_of_replacement(entropy), 1 << 31 | entropy.random as u32),
                     _ => (clock, clock),
                 };
                 let met = Vec::new();
@@ -187,15 +189,18 @@ impl StateFile {
 
 /// A number that no earlier life is likely to have had, for a life that follows none on file: the clock in
 /// hundredths of a second. Half the range, so that it never leaves later lives without numbers; never zero.
-pub fn incarnation_by_clock() -> u32 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    ((since.as_millis() / 10) as u32 & (u32::MAX >> 1)).max(1)
+pub fn incarnation_by_clock(entropy: Entropy) -> u32 {
+    ((entropy.unix_ms / 10) as u32 & (u32::MAX >> 1)).max(1)
 }
 
 /// A number above those of all lives that are lost: the upper half of the range, by the clock in half seconds, which lasts until 2060.
 /// The lost one can have been ahead of that only if it was started more often; then the others refuse this one.
-fn incarnation_of_replacement() -> u32 {
-    const YEAR_2026_MS: u128 = 1_767_225_600_000;
+fn incarnation_of_replacement(entropy: Entropy) -> u32 {
+    const YEAR_2026_MS: u64 = 1_767_225_600_000;
+    1 << 31 | (entropy.unix_ms.saturating_sub(YEAR_2026_MS) / 500) as u32 & (u32::MAX >> 1)
+}
+
+pub(super) fn host_entropy() -> Entropy {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    1 << 31 | (since.as_millis().saturating_sub(YEAR_2026_MS) / 500) as u32 & (u32::MAX >> 1)
+    Entropy { unix_ms: since.as_millis() as u64, random: random_id() }
 }

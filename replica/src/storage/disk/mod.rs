@@ -66,6 +66,7 @@ pub(super) use open::{Found, open};
 
 use super::files::Files;
 use super::{Durability, LOSS_WINDOW_DEFAULT, StorageError};
+use crate::core::identity::Entropy;
 use crate::core::log::LogEntry;
 
 /// Whose files these are.
@@ -124,6 +125,7 @@ pub(super) struct Options {
     pub(super) lost_power: bool,
     /// The snapshot's bytes are left to [`super::Storage::open_snapshot`].
     pub(super) streams_snapshot: bool,
+    pub(super) entropy: Entropy,
 }
 
 impl Options {
@@ -135,6 +137,7 @@ impl Options {
             loss_window: LOSS_WINDOW_DEFAULT,
             lost_power: false,
             streams_snapshot: false,
+            entropy: super::state_file::host_entropy(),
         }
     }
 }

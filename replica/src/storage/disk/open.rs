@@ -161,7 +161,8 @@ pub(in crate::storage) fn open(
     }
 
     // After the log, so that an interrupted first start can be repeated.
-    let (mut state, first_life) = StateFile::begin_life(&*files, mode, id, config_hash, stored, empty)?;
+    let (mut state, first_life) =
+        StateFile::begin_life(&*files, mode, id, config_hash, stored, empty, options.entropy)?;
     let Persisted { view, last_normal_view, incarnation, .. } = *state.persisted();
     if last_normal_view < installed {
         // The replica crashed between an installation and the state that follows it. The view must be durable before the

@@ -122,9 +122,14 @@ impl SimFiles {
 
     /// The machine loses its power: of what was not synced, anything may be left.
     pub fn lose_power(&self, rng: &mut Rng) {
+        self.disk().boot += 1;
+        self.remount(rng);
+    }
+
+    /// The volume fails and is mounted again. It loses what a power loss does, but the host keeps its boot ID.
+    pub(crate) fn remount(&self, rng: &mut Rng) {
         self.kill();
         let disk = &mut *self.disk();
-        disk.boot += 1;
         let mut names = std::mem::take(&mut disk.synced_names);
         for change in disk.changes.drain(..) {
             if rng.bool() {

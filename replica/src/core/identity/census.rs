@@ -1,0 +1,153 @@
+//! Decides what an empty data directory means, by asking the other members whether the group has ever run (D16).
+//!
+//! The query is a status request. A member that is itself taking a census has no replica yet, and responds here.
+
+use electrode::types::{OpNumber, ReplicaId, ReplicaSet};
+use serde::{Deserialize, Serialize};
+
+use crate::core::ReplicaConfig;
+use crate::core::plant::{Plant, Plants};
+use crate::core::status::RoleName;
+use crate::wire::message::{Packet, encode_status_reply};
+
+/// The upper bits of a census's nonce. Other clients expect a complete status, so a member without a replica ignores them.
+const NONCE_MARK: u64 = 0xce_45_05;
+const RANDOM_BITS: u32 = 40;
+
+/// The fields of a status that a census needs.
+#[derive(Serialize, Deserialize)]
+struct Report {
+    id: ReplicaId,
+    role: RoleName,
+    last_op: OpNumber,
+}
+
+/// What is known about the group so far.
+#[derive(Copy, Clone, Debug, PartialEq, Eq)]
+pub enum Finding {
+    IsNew,
+    HasRun,
+    /// These members have not reported.
+    Missing(ReplicaSet),
+}
+
+#[derive(Debug)]
+pub struct Census {
+    me: ReplicaId,
+    /// Proves that a report is younger than this process.
+    nonce: u64,
+    /// The members that have never been in a view.
+    empty: ReplicaSet,
+    group_has_run: bool,
+    plants: Plants,
+}
+
+impl Census {
+    pub fn new(config: &ReplicaConfig, random: u64) -> Self {
+        Self {
+            me: config.me,
+            nonce: (NONCE_MARK << RANDOM_BITS) | (random >> (u64::BITS - RANDOM_BITS)),
+            empty: ReplicaSet::EMPTY.with(config.me),
+            group_has_run: false,
+            plants: config.plants,
+        }
+    }
+
+    /// The nonce for the status requests.
+    pub fn nonce(&self) -> u64 {
+        self.nonce
+    }
+
+    /// `members` is the number of members in cluster.toml.
+    pub fn finding(&self, members: usize) -> Finding {
+        let missing = ReplicaSet::all(members).difference(self.empty);
+        if self.group_has_run {
+            Finding::HasRun
+        } else if !(missing.is_empty() || self.plants.has(Plant::R2) && 2 * self.empty.len() > members) {
+            Finding::Missing(missing)
+        } else {
+            Finding::IsNew
+        }
+    }
+
+    /// Returns the payload of the response, if the packet needs one.
+    pub fn on_packet(&mut self, packet: Packet<'_>, members: usize) -> Option<Vec<u8>> {
+        match packet {
+            Packet::StatusRequest { nonce, bytes } if nonce >> RANDOM_BITS == NONCE_MARK => {
+                let report = Report { id: self.me, role: RoleName::Forming, last_op: OpNumber(0) };
+                let mut reply = Vec::new();
+                encode_status_reply(nonce, &serde_json::to_vec(&report).ok()?, &mut reply);
+                return Some(reply).filter(|reply| reply.len() <= bytes);
+            }
+            Packet::StatusReply { nonce, json } if nonce == self.nonce => {
+                match serde_json::from_slice(json).ok()? {
+                    Report { id, .. } if id.index() >= members => {}
+                    Report { role: RoleName::Stopped, .. } => {}
+                    Report { id, role: RoleName::Forming, last_op: OpNumber(0) } => {
+                        self.empty = self.empty.with(id)
+                    }
+                    _ => self.group_has_run = true,
+                }
+            }
+            _ => {}
+        }
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Three voters and a learner, which may have been promoted.
+    const MEMBERS: usize = 4;
+    const EMPTY: (RoleName, u64) = (RoleName::Forming, 0);
+
+    fn census(plants: Plants) -> Census {
+        Census::new(&ReplicaConfig { plants, ..ReplicaConfig::new(ReplicaId(0), 3, 1, 1) }, 7)
+    }
+
+    fn report(census: &mut Census, nonce: u64, id: u8, (role, op): (RoleName, u64)) {
+        let json = &serde_json::to_vec(&Report { id: ReplicaId(id), role, last_op: OpNumber(op) }).unwrap();
+        census.on_packet(Packet::StatusReply { nonce, json }, MEMBERS);
+    }
+
+    /// Tries every combination of surviving and reachable peers.
+    fn bootstraps_despite_a_survivor(plants: Plants) -> bool {
+        use RoleName::*;
+        let sets = || (0..8).map(|mask| ReplicaSet::from_mask(mask << 1));
+        let mut is_violated = false;
+        for state in [(Leader, 0), (Follower, 9), (ViewChange, 9), (Recovering, 0), (Forming, 9)] {
+            for (survivors, reachable) in sets().flat_map(|one| sets().map(move |other| (one, other))) {
+                let mut census = census(plants);
+                let nonce = census.nonce;
+                for peer in reachable.iter() {
+                    report(&mut census, nonce, peer.0, if survivors.contains(peer) { state } else { EMPTY });
+                }
+                let finding = census.finding(MEMBERS);
+                assert_eq!(finding == Finding::HasRun, !survivors.intersection(reachable).is_empty());
+                assert!(!matches!(finding, Finding::Missing(_)) || reachable.len() < 3);
+                is_violated |= finding == Finding::IsNew && !survivors.is_empty();
+            }
+        }
+        is_violated
+    }
+
+    #[test]
+    fn no_member_bootstraps_while_another_has_state() {
+        assert!(!bootstraps_despite_a_survivor(Plants::NONE));
+        assert!(bootstraps_despite_a_survivor(Plant::R2.into()));
+    }
+
+    #[test]
+    fn replayed_repeated_and_invalid_reports_do_not_count() {
+        let mut census = census(Plants::NONE);
+        let nonce = census.nonce;
+        for (nonce, id) in [(nonce, 1), (nonce, 2), (nonce, 2), (nonce, 200), (!nonce, 3)] {
+            report(&mut census, nonce, id, EMPTY);
+        }
+        assert_eq!(census.finding(MEMBERS), Finding::Missing(ReplicaSet::from_mask(0b1000)));
+        report(&mut census, nonce, 3, EMPTY);
+        assert_eq!(census.finding(MEMBERS), Finding::IsNew);
+    }
+}

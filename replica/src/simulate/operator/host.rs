@@ -1,0 +1,161 @@
+//! One member's process, volume and cluster.toml.
+
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::{Arc, Mutex};
+
+use electrode::Endpoint;
+use electrode::simulation::{Clock, udp_path};
+use electrode::types::ReplicaId;
+
+use super::network::Socket;
+use super::oracle::{Write, Writes};
+use crate::client::queue::lock;
+use crate::config::{ClusterConfig, Durability};
+use crate::core::identity::{Census, Entropy};
+use crate::core::{Electorate, Replica, ReplicaConfig};
+use crate::node::driver::{Driver, Remedy};
+use crate::node::opening::{OpenError, endpoint_config};
+use crate::simulate::encoder::InlineEncoder;
+use crate::storage::disk::Stepper;
+use crate::storage::files::{Files, SimFiles};
+use crate::storage::{self, Empty, STATE_FILE};
+use crate::wire::batch;
+
+/// The hints with which messages name a command.
+pub const UPDATE_CONFIG: &str = "member save";
+pub const RECOVER: &str = "run recover";
+
+/// A data directory, and what the checks know about it.
+#[derive(Clone, Default)]
+pub struct Volume {
+    pub files: SimFiles,
+    /// The writes that its replica had applied some time before the last background sync.
+    pub known: Vec<Write>,
+    /// Its replica has voted or acknowledged.
+    pub has_promised: bool,
+}
+
+impl Volume {
+    pub fn has_state(&self) -> bool {
+        self.files.read(STATE_FILE).is_ok()
+    }
+}
+
+#[derive(Default)]
+pub enum Process {
+    #[default]
+    Down,
+    Joining(Census),
+    Running(Box<Driver<Writes>>, Stepper),
+}
+
+#[derive(Default)]
+pub struct Host {
+    /// The addresses in its cluster.toml.
+    pub file: Vec<SocketAddr>,
+    pub volume: Volume,
+    /// The real volume, while the replica runs on the bare mount point.
+    pub unmounted: Option<Volume>,
+    /// A copy of the volume and of cluster.toml.
+    pub backup: Option<(Volume, Vec<SocketAddr>)>,
+    /// Its Unix time in milliseconds at the start of the simulation.
+    pub epoch_ms: u64,
+    /// The operator has switched it off for good.
+    pub is_retired: bool,
+    /// The voters according to its log, when it last ran with an intact one.
+    pub voters: Option<Electorate>,
+    pub process: Process,
+    pub socket: Socket,
+    pub started_at: u64,
+    pub paused_until: u64,
+    pub wake_at: u64,
+    /// The writes that the process had applied at its last step, and at the last background sync.
+    pub applied: Vec<Write>,
+    pub applied_at_sync: Vec<Write>,
+    /// Messages that the simulator has not taken yet.
+    pub output: Arc<Mutex<Vec<String>>>,
+    /// The messages since the replica last started or joined a view.
+    pub messages: Vec<String>,
+}
+
+impl Host {
+    pub fn is_down(&self) -> bool {
+        matches!(self.process, Process::Down)
+    }
+
+    pub fn driver(&mut self) -> Option<&mut Driver<Writes>> {
+        let Process::Running(driver, _) = &mut self.process else { return None };
+        Some(driver)
+    }
+
+    pub fn replica(&self) -> Option<&Replica<Writes>> {
+        let Process::Running(driver, _) = &self.process else { return None };
+        Some(driver.replica())
+    }
+
+    /// Where its process expects the members.
+    pub fn members(&self) -> Vec<SocketAddr> {
+        self.replica().map_or_else(|| self.file.clone(), |replica| replica.places().locate(&self.file))
+    }
+
+    pub fn has_said(&self, text: &str) -> bool {
+        self.messages.iter().any(|message| message.contains(text))
+    }
+
+    /// The writes in its state and its log.
+    pub fn held(&self) -> Vec<Write> {
+        let Some(replica) = self.replica() else { return Vec::new() };
+        let batches = replica.log().entries_from(replica.applied().next());
+        let ops =
+            batches.flat_map(|batch| batch::open(&batch.payload).expect("a leader wrote it").1.flatten());
+        ops.map(|op| op.client).chain(replica.service().machine().0.iter().copied()).collect()
+    }
+
+    pub fn kill(&mut self) {
+        // First, so that the storage writes nothing as it is dropped.
+        self.volume.files = self.volume.files.fork();
+        self.volume.files.kill();
+        (self.process, self.socket, self.paused_until, self.wake_at) = Default::default();
+        (self.applied, self.applied_at_sync) = Default::default();
+    }
+
+    /// Opens the directory and starts the replica, as a node does.
+    pub fn launch(
+        &mut self,
+        group: &ClusterConfig,
+        mut config: ReplicaConfig,
+        empty: Empty,
+        entropy: Entropy,
+        clock: Clock,
+    ) -> Result<(), OpenError> {
+        let (mut stored, stepper) =
+            storage::open_simulated(self.volume.files.clone(), group.durability, &config, empty, entropy)?;
+        config.incarnation = stored.persisted.incarnation;
+        let mut endpoint = endpoint_config(group, config.me, config.incarnation);
+        endpoint.members.clone_from(&self.file);
+        let socket = Box::new(self.socket.clone());
+        let mut endpoint = Endpoint::open_simulated(endpoint, socket, udp_path(), clock, Default::default())?;
+        if group.durability == Durability::Process {
+            endpoint.keep_log(Path::new(""))?;
+        }
+        let memory = stored.load_into(&mut config);
+        let mut replica = Replica::start(endpoint.now_ns(), config, memory)?;
+        replica.seed_address_validation(entropy.random);
+        let mut driver = Driver::new(endpoint, replica, stored.storage, group.log_slots)?;
+        driver.encode_with(Box::<InlineEncoder>::default());
+        driver.set_hints(Some(|remedy| match remedy {
+            Remedy::UpdateConfig | Remedy::MoveMember => Some(UPDATE_CONFIG),
+            Remedy::Recover | Remedy::RecoverWithoutMissing => Some(RECOVER),
+            _ => None,
+        }));
+        let output = Arc::clone(&self.output);
+        driver.tell(move |notice| lock(&output).push(notice.to_string()));
+        self.process = Process::Running(Box::new(driver), stepper);
+        Ok(())
+    }
+}
+
+pub fn id(member: usize) -> ReplicaId {
+    ReplicaId(member as u8)
+}

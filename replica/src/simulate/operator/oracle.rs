@@ -1,0 +1,97 @@
+//! The state machine of the operator simulation, and the record of which writes it must hold.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::Read;
+
+use crate::machine::{At, Halt, Image, RestoreError, StateMachine};
+use crate::simulate::{Checked, Violation};
+
+/// A write is the time at which the client sent it.
+pub type Write = u64;
+
+/// The applied writes, in order.
+#[derive(Clone, Debug, Default)]
+pub struct Writes(pub Vec<Write>);
+
+impl StateMachine for Writes {
+    fn apply(&mut self, command: &[u8], at: At, response: &mut Vec<u8>) -> Result<(), Halt> {
+        self.0.push(Write::from_le_bytes(command.try_into().map_err(|_| Halt("not a write".into()))?));
+        response.extend(at.op().to_le_bytes());
+        Ok(())
+    }
+
+    fn read(&self, _: &[u8], _: &mut Vec<u8>) {}
+
+    fn image(&self) -> Image {
+        let bytes: Vec<u8> = self.0.iter().flat_map(|write| write.to_le_bytes()).collect();
+        Image::new(1, move |out| out.write_all(&bytes))
+    }
+
+    fn restore(&mut self, _: u32, image: &mut dyn Read) -> Result<(), RestoreError> {
+        let mut bytes = Vec::new();
+        image.read_to_end(&mut bytes)?;
+        self.0 = bytes.as_chunks().0.iter().copied().map(Write::from_le_bytes).collect();
+        Ok(())
+    }
+}
+
+#[derive(Default)]
+pub struct Oracle {
+    /// The writes that must survive, with the time of their acknowledgement and their op.
+    required: BTreeMap<Write, (u64, u64)>,
+    recovered_at: Option<u64>,
+    /// The operator has done something that the manual lists as undetectable. Until the next repair, there may be two histories.
+    pub may_fork: bool,
+    pub acknowledged: u64,
+}
+
+impl Oracle {
+    /// C15, C16: a leader that acknowledges a write holds all that were acknowledged before that one was sent.
+    pub fn on_acknowledged(
+        &mut self,
+        now: u64,
+        leader: usize,
+        (write, op): (Write, u64),
+        state: &[Write],
+    ) -> Checked {
+        self.acknowledged += 1;
+        self.required.entry(write).or_insert((now, op));
+        let mut held = state.to_vec();
+        held.sort_unstable();
+        let mut earlier = self.required.iter().filter(|(_, (at, _))| *at < write && !self.may_fork);
+        let Some((lost, (at, op))) = earlier.rfind(|(other, _)| held.binary_search(other).is_err()) else {
+            return Ok(());
+        };
+        let checker = if self.recovered_at.is_some_and(|since| *lost > since) { "C16" } else { "C15" };
+        let what = format!(
+            "serves {} writes, without op {op}, which was acknowledged at {} ms",
+            held.len(),
+            at / 1_000_000
+        );
+        Err(Violation::new(checker, leader, what))
+    }
+
+    /// `recover` reports that it keeps the ops up to `last_op`. It may give up no write that is `held` by a member that it does not fence.
+    pub fn on_recovery(&mut self, now: u64, last_op: u64, held: &BTreeSet<Write>) {
+        self.recovered_at = Some(now);
+        self.required.retain(|write, (_, op)| *op <= last_op || held.contains(write));
+    }
+
+    /// Gives up all other writes.
+    pub fn keep_only(&mut self, writes: &BTreeSet<Write>) {
+        self.required.retain(|write, _| writes.contains(write));
+    }
+}
+
+/// C19: whatever the operator does, a member that serves still holds the writes that it knew to be committed.
+pub fn check_retained(member: usize, known: &[Write], state: &[Write]) -> Checked {
+    if state.starts_with(known) {
+        return Ok(());
+    }
+    let kept = known.iter().zip(state).take_while(|(one, other)| one == other).count();
+    Err(Violation::new(
+        "C19",
+        member,
+        format!("had applied {} writes, and serves with only {kept} of them", known.len()),
+    ))
+}

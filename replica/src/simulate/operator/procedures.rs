@@ -1,0 +1,286 @@
+//! The procedures of the manual, and a repair that does only what the members' messages advise.
+
+use std::collections::BTreeSet;
+
+use super::host::{Host, RECOVER, UPDATE_CONFIG, Volume, id};
+use super::network::DELAY_MS_MAX;
+use super::oracle::Writes;
+use super::site::{CONSOLE, Site, address};
+use crate::core::VoteChange;
+use crate::core::identity::{Coordinator, RecoveryError};
+use crate::node::driver::Driver;
+use crate::simulate::weather::MS;
+use crate::simulate::{Checked, Violation};
+use crate::storage::Empty;
+
+/// How long the operator repeats a request, and waits between the steps of a repair.
+const TIMEOUT_MS: u64 = 400;
+const REPAIR_STEPS_MAX: usize = 16;
+/// A restored member has met its peers within this time.
+const HANDSHAKE_MS: u64 = 100;
+
+impl Site {
+    /// The members that are not retired.
+    pub fn members(&self) -> Vec<usize> {
+        (0..self.hosts.len()).filter(|member| !self.hosts[*member].is_retired).collect()
+    }
+
+    /// Repeats a membership request. Returns whether it was completed.
+    pub fn change(&mut self, request: impl Fn(&mut Driver<Writes>) -> VoteChange) -> Result<bool, Violation> {
+        for _ in 0..TIMEOUT_MS / 2 {
+            for host in self.hosts.iter_mut().filter(|host| host.paused_until <= self.now) {
+                match host.driver().map(&request) {
+                    Some(VoteChange::Done) => {
+                        self.coverage.elections += 1;
+                        return Ok(true);
+                    }
+                    Some(VoteChange::Refused(_)) => return Ok(false),
+                    Some(VoteChange::UnderWay(_)) => host.wake_at = 0,
+                    _ => {}
+                }
+            }
+            self.run(2)?;
+        }
+        Ok(false)
+    }
+
+    pub fn set_vote(&mut self, member: usize, votes: bool) -> Checked {
+        let is_done = self.change(|driver| driver.change_vote(id(member), votes, false))?;
+        trace!(self, "> set the vote of r{member} to {votes}; done: {is_done}");
+        Ok(())
+    }
+
+    /// Adds a learner. The other hosts keep their files, unless the request fails.
+    pub fn add(&mut self) -> Checked {
+        let (member, epoch_ms) = (self.hosts.len(), self.hosts[0].epoch_ms);
+        trace!(self, "> add r{member}");
+        self.addresses.push(address(member, 0));
+        self.hosts.push(Host { file: self.addresses.clone(), epoch_ms, ..Host::default() });
+        self.announce_address(member, Empty::New)
+    }
+
+    pub fn move_member(&mut self, member: usize) -> Checked {
+        trace!(self, "> move r{member}");
+        self.hosts[member].kill();
+        self.addresses[member].set_port(7000 + (self.now / MS % 50_000) as u16);
+        self.announce_address(member, Empty::Wrong)
+    }
+
+    fn announce_address(&mut self, member: usize, flag: Empty) -> Checked {
+        let address = self.addresses[member];
+        if !self.change(|driver| driver.change_place(id(member), address, false))? {
+            self.update_files();
+        }
+        self.start(member, flag);
+        Ok(())
+    }
+
+    pub fn forget(&mut self, member: usize) -> Checked {
+        let is_done = self.change(|driver| driver.remove_member(id(member), false))?;
+        trace!(self, "> forget r{member}; done: {is_done}");
+        if is_done {
+            self.hosts[member].kill();
+            self.hosts[member].is_retired = true;
+        }
+        Ok(())
+    }
+
+    /// Gives every host a current cluster.toml, and reloads it.
+    pub fn update_files(&mut self) {
+        for (member, host) in
+            self.hosts.iter_mut().enumerate().filter(|(_, host)| host.file != self.addresses)
+        {
+            trace!(self, "> update the cluster.toml of r{member}");
+            host.file.clone_from(&self.addresses);
+            if let Some(driver) = host.driver() {
+                driver.locate(self.addresses.clone()).expect("the addresses are distinct");
+            }
+        }
+    }
+
+    pub fn replace(&mut self, member: usize) {
+        trace!(self, "> replace r{member}");
+        self.hosts[member].kill();
+        (self.hosts[member].volume, self.hosts[member].unmounted) = Default::default();
+        self.start(member, Empty::Lost);
+    }
+
+    /// Starts members together on older volumes, and tells the oracle what the manual promises for that.
+    pub fn restore(&mut self, volumes: Vec<(usize, Volume)>) -> Checked {
+        let restored: Vec<usize> = volumes.iter().map(|(member, _)| *member).collect();
+        for (member, volume) in volumes {
+            self.hosts[member].kill();
+            self.hosts[member].volume = Volume { files: volume.files.fork(), ..volume };
+        }
+        let pause = DELAY_MS_MAX + self.rng.u64(1..150);
+        self.run(pause)?;
+        restored.iter().for_each(|member| self.start(*member, Empty::Wrong));
+        let is_witness = |one: usize, other: usize| {
+            self.reaches(one, other) && self.reaches(other, one) && self.hosts[other].unmounted.is_none()
+        };
+        let is_detectable =
+            restored.iter().all(|one| self.members().iter().all(|other| is_witness(*one, *other)));
+        let running = self.hosts.iter().filter(|host| !host.is_down());
+        self.oracle.keep_only(
+            &running.flat_map(|host| host.applied.iter().chain(&host.volume.known)).copied().collect(),
+        );
+        self.oracle.may_fork |= !is_detectable;
+        trace!(self, "> restored {restored:?}; detectable: {is_detectable}");
+        let fault_percent = std::mem::take(&mut self.network.fault_percent);
+        self.run(HANDSHAKE_MS)?;
+        self.network.fault_percent = fault_percent;
+        Ok(())
+    }
+
+    /// Mounts the late volumes. One is outdated only if its replica has promised something without it.
+    pub fn mount_volumes(&mut self) -> Checked {
+        let mut outdated = Vec::new();
+        for member in self.members() {
+            let host = &mut self.hosts[member];
+            let Some(volume) = host.unmounted.take() else { continue };
+            trace!(self, "> mount the volume of r{member}");
+            host.kill();
+            if host.volume.has_promised {
+                outdated.push((member, volume));
+            } else {
+                host.volume = volume;
+                self.start(member, Empty::Wrong);
+            }
+        }
+        if outdated.is_empty() { Ok(()) } else { self.restore(outdated) }
+    }
+
+    fn exchange(&mut self, console: usize, coordinator: &mut Coordinator) -> Checked {
+        for member in
+            (0..self.hosts.len()).filter(|member| self.network.connects(console, *member)).collect::<Vec<_>>()
+        {
+            let mut out = Vec::new();
+            self.group.encode_payload(&coordinator.request(id(member)), &mut out);
+            self.network.send(self.now, &mut self.rng, CONSOLE, self.addresses[member], out);
+        }
+        self.run(3)?;
+        for datagram in self.console.drain(..) {
+            coordinator.on_response(electrode::wire::parse(&datagram).expect("a member sent it").1);
+        }
+        Ok(())
+    }
+
+    /// Runs `recover` on the host `console`, and interrupts it after `rounds` of requests.
+    pub fn recover(
+        &mut self,
+        console: usize,
+        without_missing: bool,
+        rounds: u64,
+    ) -> Result<Option<RecoveryError>, Violation> {
+        let mut coordinator = Coordinator::new(self.hosts.len(), self.rng.u64(..));
+        (0..4).try_for_each(|_| self.exchange(console, &mut coordinator))?;
+        let plan = coordinator.plan(without_missing);
+        trace!(self, "> recover, without missing: {without_missing}: {plan:?}");
+        let Ok(Some(recovery)) = plan else { return Ok(plan.err()) };
+        let participants = coordinator.responders().difference(recovery.fenced);
+        let held: BTreeSet<_> =
+            participants.iter().flat_map(|member| self.hosts[member.index()].held()).collect();
+        self.oracle.on_recovery(self.now, recovery.last_op.0, &held);
+        for (member, host) in self.hosts.iter_mut().enumerate() {
+            host.volume.has_promised |= participants.contains(id(member));
+            // A power loss can take writes from a log that its replica had applied.
+            host.volume.known.retain(|write| held.contains(write) || !participants.contains(id(member)));
+            // The manual asks that the absent members cannot form a quorum of their own.
+            self.oracle.may_fork |= host.voters.iter().any(|voters| voters.is_quorum(recovery.fenced));
+        }
+        for _ in 0..rounds {
+            if !coordinator.is_done() {
+                self.exchange(console, &mut coordinator)?;
+            }
+        }
+        Ok(None)
+    }
+
+    /// Whether all members follow one leader, and have applied a write that was sent after `since`.
+    fn is_healthy(&self, since: u64) -> bool {
+        let members = self.members();
+        let first = &self.hosts[members[0]].applied;
+        members.iter().map(|member| &self.hosts[*member]).all(|host| {
+            host.replica().is_some_and(|replica| replica.has_quorum())
+                && host.applied == *first
+                && first.last() > Some(&since)
+        })
+    }
+
+    /// Ends all faults, and follows the messages until all members serve (C18).
+    pub fn repair(&mut self) -> Checked {
+        trace!(self, "> repair");
+        self.network.heal(self.now);
+        self.is_writing = true;
+        self.mount_volumes()?;
+        self.members().into_iter().for_each(|member| self.start(member, Empty::Wrong));
+        for step in 0..REPAIR_STEPS_MAX {
+            let since = self.now;
+            for ms in 0..TIMEOUT_MS {
+                if ms == TIMEOUT_MS - 100 {
+                    self.servers.clear();
+                }
+                self.run(1)?;
+                if self.is_healthy(since) {
+                    if std::mem::take(&mut self.oracle.may_fork) {
+                        self.oracle
+                            .keep_only(&self.hosts[self.members()[0]].applied.iter().copied().collect());
+                    }
+                    return Ok(());
+                }
+            }
+            if step > 0 {
+                self.check_one_group()?;
+            }
+            self.follow_messages()?;
+        }
+        let describe = |host: &Host| {
+            host.replica().map(|replica| (replica.role(), replica.view().0, replica.commit().0))
+        };
+        let states: Vec<_> = self.hosts.iter().map(describe).collect();
+        Err(Violation::new("C18", 0, format!("following the messages does not repair the group: {states:?}")))
+    }
+
+    /// C17: two leaders do not take turns in acknowledging writes if one reaches the other.
+    fn check_one_group(&self) -> Checked {
+        match self
+            .servers
+            .windows(3)
+            .find(|by| by[0] == by[2] && by[0] != by[1] && self.reaches(by[0], by[1]))
+        {
+            Some(by) => Err(Violation::new("C17", by[0], format!("serves, and so does replica {}", by[1]))),
+            None => Ok(()),
+        }
+    }
+
+    fn follow_messages(&mut self) -> Checked {
+        let members = self.members();
+        let is_advised = |text| members.iter().any(|member| self.hosts[*member].has_said(text));
+        let (updates, recovers) =
+            (is_advised(UPDATE_CONFIG) || is_advised("cluster.toml"), is_advised(RECOVER));
+        if updates && self.hosts.iter().any(|host| host.file != self.addresses) {
+            self.update_files();
+        } else if members.iter().any(|member| self.hosts[*member].is_down()) {
+            for member in members {
+                let host = &mut self.hosts[member];
+                if host.is_down() && host.has_said("removed from the group") {
+                    host.is_retired = true;
+                } else if host.is_down() && host.has_said("replacement") {
+                    self.replace(member);
+                } else {
+                    self.start(member, Empty::Wrong);
+                }
+            }
+        } else if recovers {
+            match self.recover(members[0], false, TIMEOUT_MS / 3)? {
+                Some(RecoveryError::Missing(_)) => drop(self.recover(members[0], true, TIMEOUT_MS / 3)?),
+                Some(RecoveryError::NoQuorum(missing)) => {
+                    missing.iter().for_each(|member| self.replace(member.index()))
+                }
+                Some(RecoveryError::Conflict(member)) => self.replace(member.index()),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+}
