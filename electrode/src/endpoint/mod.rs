@@ -124,7 +124,8 @@ pub enum Event<'a> {
         incarnation: u32,
         /// Whether this member's message is neither replayed nor overtaken by a newer one (U9). It can be
         /// from the expected incarnation or from a later, unknown one. In the latter case it does not prove
-        /// that the sender is alive.
+        /// that the sender is alive. Without a `sender`, it is true only for a member that a group which
+        /// [may grow](EndpointConfig::may_grow) does not list yet.
         fresh: bool,
         /// The message.
         payload: &'a [u8],

@@ -223,7 +223,7 @@ impl Endpoint {
         if !self.encryption.is_on() {
             return self.on_plaintext(header, payload, from, f);
         }
-        let client = (usize::from(header.sender) >= self.config.members.len()).then_some(from);
+        let client = self.is_from_client(header).then_some(from);
         let (mut header, mut buffer) = (*header, std::mem::take(&mut self.encryption.buffer));
         match self.encryption.decrypt(&mut header, payload, client, &mut buffer) {
             Ok(payload) => self.on_plaintext(&header, payload, from, f)?,
@@ -263,7 +263,21 @@ impl Endpoint {
                         && self.receiver.replay.is_new_of_stranger(sender, incarnation, count)
                 }
             });
-            f(Event::Message { from, sender, incarnation, fresh, payload });
+            let is_unlisted =
+                usize::from(header.sender) >= self.config.members.len() && !self.is_from_client(header);
+            f(Event::Message {
+                from,
+                sender,
+                incarnation,
+                fresh: fresh
+                    || is_unlisted
+                        && self.receiver.replay.is_new_of_stranger(
+                            ReplicaId(header.sender),
+                            incarnation,
+                            count,
+                        ),
+                payload,
+            });
             return Ok(());
         }
         if let Err(verdict) = self.admit(kind, header, from, f) {
@@ -304,13 +318,19 @@ impl Endpoint {
         }
     }
 
+    /// In a group that may grow, an unlisted sender can be a member, and has to authenticate as one.
+    fn is_from_client(&self, header: &Header) -> bool {
+        usize::from(header.sender)
+            >= if self.config.may_grow { MEMBERS_MAX } else { self.config.members.len() }
+    }
+
     fn lives_at(&self, member: ReplicaId, from: SocketAddr) -> bool {
         self.config.members.get(member.index()).is_some_and(|home| rules::same_address(*home, from))
     }
 
     /// F4: rejects our own reflected packets, and checks the tags of members and clients that have keys.
     fn admit_name(&self, header: &Header, payload: &[u8]) -> std::result::Result<(), Verdict> {
-        if usize::from(header.sender) >= self.config.members.len() {
+        if self.is_from_client(header) {
             let keys =
                 self.config.client_keys.as_ref().filter(|_| !self.encryption.is_required_of_client(header));
             return keys.map_or(Ok(()), |keys| keys.admit_client(header, payload));

@@ -88,7 +88,7 @@ fn seeds() -> Vec<Vec<u8>> {
     seeds
 }
 
-/// What a directory may come to: its last bytes torn off, and then no number left for another life.
+/// What a directory may come to: its last bytes torn off, and then the highest incarnation.
 fn ends(directory: Directory) -> impl Iterator<Item = Directory> {
     let mut torn = directory;
     let (_, segment) = torn.iter_mut().rfind(|(name, _)| name.starts_with("wal-")).expect("a segment");
@@ -115,6 +115,8 @@ fn name(number: u8) -> String {
         0..64 => whole(number),
         64..128 => format!("{}.new", whole(number - 64)),
         128 => "watermark".to_owned(),
+        129 => "starts.json".to_owned(),
+        130 => "history".to_owned(),
         _ => format!("note-{number}"),
     }
 }
@@ -180,7 +182,7 @@ fn run(input: &[u8]) {
     assert_eq!(again.log, expected);
     assert_eq!((again.persisted.view, again.persisted.met), (state.view, state.met));
     assert_eq!(again.persisted.last_normal_view, state.last_normal_view);
-    assert!(again.persisted.incarnation > state.incarnation, "each life has a number of its own");
+    assert_ne!(again.persisted.incarnation, state.incarnation, "each life has a number of its own");
 }
 
 /// What a replica relies on.

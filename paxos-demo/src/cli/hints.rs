@@ -40,9 +40,15 @@ pub(super) fn driver(error: &DriverError) -> &'static str {
         DriverError::Fatal(Fatal::StateLost { .. }) => {
             ". `paxos-demo backup --from N` saves the state of replica N, and `paxos-demo adopt` also restores it into a new group"
         }
-        DriverError::Fatal(Fatal::TurnedAway { reason: crate::peer::Refusal::REMOVED, .. }) => "",
-        DriverError::Fatal(Fatal::TurnedAway { reason: crate::peer::Refusal::FENCED, .. }) => {
-            " (use --replace)"
+        DriverError::Fatal(Fatal::TurnedAway {
+            reason: crate::peer::Refusal::REMOVED | crate::peer::Refusal::REPEATED,
+            ..
+        }) => "",
+        DriverError::Fatal(Fatal::TurnedAway {
+            reason: crate::peer::Refusal::FENCED | crate::peer::Refusal::CONFLICT,
+            ..
+        }) => {
+            " (use --replace; `paxos-demo backup --from ID --data-dir DIR FILE` saves what a directory holds)"
         }
         DriverError::Fatal(Fatal::TurnedAway { reason: crate::peer::Refusal::Restarted { .. }, .. }) => {
             ". Use --replace for a replacement. See also `paxos-demo backup --data-dir`, `paxos-demo recover` and `paxos-demo adopt`"

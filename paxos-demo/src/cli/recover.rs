@@ -18,7 +18,7 @@ pub(super) struct RecoverArgs {
     /// Show each log and what would be lost, and change nothing.
     #[arg(long)]
     dry_run: bool,
-    /// Do not wait for voters that are down. Writes that only they hold are lost, and they can return only with --replace.
+    /// Do not wait for members that are down. Writes that only they hold are lost, and they can return only with --replace.
     #[arg(long)]
     without_missing: bool,
     /// Stop waiting for the group after this many seconds.
@@ -42,12 +42,14 @@ pub(super) enum RecoverError {
 fn hint(error: &RecoveryError) -> &'static str {
     match error {
         RecoveryError::Missing(_) => ". Start them, or give up those writes with --without-missing",
+        RecoveryError::AllEmpty => ". To start again without any data, use --without-missing",
         RecoveryError::NoQuorum(_) => {
             ". Start them, with an empty directory and --replace where the data is lost"
         }
-        RecoveryError::NoLog | RecoveryError::Conflict(_) => {
-            ". `paxos-demo adopt` builds a new group from one replica"
+        RecoveryError::Conflict(_) => {
+            ". Move its data directory aside, start it with --replace, and repeat the recovery"
         }
+        RecoveryError::NoLog => ". `paxos-demo adopt` builds a new group from one replica",
         RecoveryError::Unauthorized => ". Under `paxos-demo cluster`, pass a replica's namespace as --netns",
         _ => "",
     }
@@ -79,11 +81,17 @@ fn print(recovery: &Recovery, dry_run: bool) {
     }
     let (resumed, is) = if dry_run { ("would resume", "would be") } else { ("resumed", "is") };
     println!("The group {resumed} from the log of replica {}, at op {}.", recovery.source, recovery.last_op);
-    match recovery.last_op_time.map(humantime::format_rfc3339_millis) {
+    match recovery.complete_until.map(humantime::format_rfc3339_millis) {
         Some(time) => println!("Writes from {time} on may be missing, even if they were acknowledged."),
+        None if recovery.last_op.0 > 0 => {
+            println!("Writes of any age may be missing, even if they were acknowledged.")
+        }
         None => println!("That log is empty: all writes are missing."),
     }
     for member in recovery.fenced.iter() {
-        println!("Replica {member} {is} fenced: move its data directory aside and start it with --replace.");
+        println!(
+            "Replica {member} {is} fenced: move its data directory aside and start it with --replace. \
+             `paxos-demo backup --from {member} --data-dir DIR FILE` saves what that directory holds."
+        );
     }
 }

@@ -92,7 +92,7 @@ pub struct ReplicaArgs {
     #[arg(long)]
     pub bootstrap: bool,
     /// Replace a replica whose data directory is lost: allow an empty directory and recover from the other replicas.
-    /// The lost replica must never run again.
+    /// From then on, the lost directory is an outdated copy.
     #[arg(long, conflicts_with = "bootstrap", requires = "data_dir")]
     pub replace: bool,
     /// Form a new group even though members are missing. If one of them belonged to this group before, all its data is

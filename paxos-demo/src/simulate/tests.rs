@@ -10,6 +10,7 @@ use super::command::run_seeds;
 use super::seeds::{run_in, run_seed};
 use electrode_replica::core::plant::Plant;
 use electrode_replica::node::config::Durability;
+use electrode_replica::simulate::operator;
 use electrode_replica::simulate::weather::{LinkModel, MS, Weather};
 
 /// Seeds that are clean in every run of the tests.
@@ -28,19 +29,20 @@ const PLANT_SCHEDULES: u64 = 300;
 const RECORDED_SEEDS: &[(Plant, u64, u64)] = {
     use Plant::*;
     &[
-        (A1, 0, 0), (A2, 1, 0), (A3, 1, 0), (A4, 0, 0), (A5, 0, 0), (A6, 6, 0), (A7, 6, 0),
-        (A8, 177, 0), (A9, 0, 0), (A11, 0, 0), (A17, 0, 0), (B1, 0, 0), (B2, 3, 2), (B3, 2, 0),
-        (B4, 5, 24), (P1, 0, 0), (P2, 169, 284), (P3, 0, 0), (P4, 8, 0), (P5, 0, 1), (P6, 14, 5),
-        (P7, 0, 0), (P8, 120, 56), (P9, 0, 0), (P10, 1, 0), (P11, 1, 1), (P12, 112, 140), (P13, 177, 0),
-        (P14, 22, 6), (P15, 78, 7), (P16, 25, 0), (P17, 6, 0), (P18, 28, 1), (P19, 252, 37), (P20, 0, 0),
-        (P21, 26, 0), (P22, 0, 0), (P23, 59, 0), (P24, 2, 1), (P25, 19, 0), (P26, 115, 5), (P27, 3, 0),
-        (P28, 36, 0), (K1, 14, 35), (K2, 55, 3), (T1, 71, 6), (T2, 15, 0),
+        (A1, 0, 0), (A2, 1, 0), (A3, 1, 0), (A4, 0, 0), (A5, 0, 0), (A6, 6, 0), (A7, 6, 3),
+        (A8, 177, 0), (A9, 0, 0), (A11, 0, 5), (A17, 0, 0), (B1, 0, 0), (B2, 3, 2), (B3, 2, 198),
+        (B4, 5, 25), (P1, 0, 0), (P2, 169, 338), (P3, 0, 0), (P4, 8, 1), (P5, 0, 1), (P6, 14, 37),
+        (P7, 0, 0), (P8, 120, 103), (P9, 0, 0), (P10, 1, 0), (P11, 1, 1), (P12, 112, 208), (P13, 177, 0),
+        (P14, 22, 16), (P15, 78, 43), (P16, 25, 0), (P17, 6, 1), (P18, 28, 4), (P19, 252, 121), (P20, 0, 0),
+        (P21, 26, 0), (P22, 0, 1), (P23, 59, 0), (P24, 2, 4), (P25, 19, 0), (P26, 115, 5), (P27, 3, 1),
+        (P28, 36, 0), (K1, 14, 51), (K2, 55, 3), (T1, 71, 6), (T2, 15, 0),
+        (O1, 14, 0), (O2, 56, 0), (O3, 218, 0), (O4, 578, 0), (O5, 47, 0),
     ]
 };
 
 #[test]
 fn a_seed_replays_to_the_last_event() {
-    for seed in 0..6 {
+    for (seed, run_seed) in (0..6).flat_map(|seed| [run_seed, operator::run_seed].map(|run| (seed, run))) {
         let setting = Setting::default();
         let (one, two) = (run_seed(seed, &setting), run_seed(seed, &setting));
         assert_eq!((one.trace_hash, one.events), (two.trace_hash, two.events), "seed {seed}");
@@ -127,7 +129,10 @@ fn slow_state_machines_break_no_rule() {
 
 #[test]
 fn planted_bugs_are_noticed() {
-    for plant in Plant::ALL.iter().filter(|plant| !plant.needs_story() && !plant.needs_unit_test()) {
+    for plant in Plant::ALL
+        .iter()
+        .filter(|plant| !plant.needs_story() && !plant.needs_unit_test() && !plant.needs_operator())
+    {
         let setting = Setting { plants: (*plant).into(), ..Setting::default() };
         let recorded = RECORDED_SEEDS.iter().find(|(recorded, ..)| recorded == plant);
         let (_, seed, first) = recorded.unwrap_or_else(|| panic!("{plant} is missing from RECORDED_SEEDS"));
@@ -142,5 +147,26 @@ fn planted_bugs_are_noticed() {
             panic!("{plant} ({}) went unnoticed in {PLANT_SEEDS} seeds", plant.describe())
         });
         println!("{plant}: seed {}: {}", outcome.seed, outcome.violation.expect("it has one"));
+    }
+}
+
+#[test]
+fn the_operator_loses_no_write_and_always_repairs_the_group() {
+    let summary = run_seeds(operator::run_seed, 0, by_tier(300, 5000), &Setting::default(), None);
+    assert_eq!(summary.violation.map(|outcome| (outcome.seed, outcome.violation)), None);
+    assert!(summary.coverage.elections > summary.seeds, "the groups did not grow");
+}
+
+#[test]
+fn the_operator_exposes_its_planted_bugs() {
+    for plant in Plant::ALL.iter().filter(|plant| plant.needs_operator()) {
+        let setting = Setting { plants: (*plant).into(), ..Setting::default() };
+        let first =
+            RECORDED_SEEDS.iter().find(|(recorded, ..)| recorded == plant).map_or(0, |(_, seed, _)| *seed);
+        let summary = run_seeds(operator::run_seed, by_tier(first, 0), PLANT_SEEDS, &setting, None);
+        println!(
+            "{plant}: seed {}",
+            summary.violation.unwrap_or_else(|| panic!("{plant} went unnoticed")).seed
+        );
     }
 }

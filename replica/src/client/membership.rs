@@ -11,13 +11,13 @@ use electrode::abi::MEMBERS_MAX;
 use electrode::types::ReplicaId;
 
 use self::roll::Roll;
-use super::session::{Group, random_id};
+use super::session::Group;
 use super::socket::{ignore_transient, open_socket};
 use crate::config::ClusterConfig;
 pub use crate::core::identity::{Recovery, RecoveryError};
-use crate::wire::message::{ChangePlace, ChangeVote, Packet, Standing};
+use crate::wire::message::{Packet, Standing};
 use crate::wire::place::Places;
-use crate::wire::recovery::{Datagram, Request, Response, Step};
+use crate::wire::recovery::{Datagram, Response, Step};
 
 /// Between two questions: the leader makes a step with each.
 const STEP: Duration = Duration::from_millis(10);
@@ -219,10 +219,7 @@ impl Membership {
     /// [`MembershipError::TimedOut`], the change may still complete.
     #[doc(alias = "add_learner", alias = "learner")]
     pub fn move_to(&mut self, member: usize, address: SocketAddr) -> Result<Change, MembershipError> {
-        let (nonce, mut question) = (random_id(), Vec::new());
-        ChangePlace { nonce, member: id(member)?, to: Some(address), only_tries: self.only_tries }
-            .encode(&mut question);
-        self.ask(nonce, &question)
+        self.request(Step::Move { member: id(member)?, to: address, dry_run: self.only_tries })
     }
 
     /// Removes a member for good, after demoting it if it votes. It then gets no traffic and holds back neither log compaction nor
@@ -245,26 +242,19 @@ impl Membership {
         self.request(Step::Upgrade { dry_run: self.only_tries })
     }
 
-    fn request(&mut self, step: Step) -> Result<Change, MembershipError> {
-        let nonce = random_id();
-        self.ask(nonce, &Request::new(nonce, step).encode())
-    }
-
     fn change_vote(&mut self, member: usize, votes: bool) -> Result<Change, MembershipError> {
-        let (nonce, mut question) = (random_id(), Vec::new());
-        ChangeVote { nonce, member: id(member)?, votes, only_tries: self.only_tries }.encode(&mut question);
-        self.ask(nonce, &question)
+        self.request(Step::Vote { member: id(member)?, votes, dry_run: self.only_tries })
     }
 
-    fn ask(&mut self, nonce: u64, question: &[u8]) -> Result<Change, MembershipError> {
+    fn request(&mut self, step: Step) -> Result<Change, MembershipError> {
         let (since, mut waits, mut is_silent) = (Instant::now(), None, false);
         let timeout = if self.only_tries { self.timeout.min(2 * PATIENCE) } else { self.timeout };
         let mut roll = Roll::new(&self.group);
-        let mut told_at = Instant::now();
+        let (nonce, mut told_at) = (roll.nonce, Instant::now());
         while since.elapsed() < timeout {
             let mut answer = None;
             // Only who leads does anything about it, and the others know where that one is.
-            self.round(&mut roll, Some(question), |packet| match packet {
+            self.round(&mut roll, Some(step), |packet| match packet {
                 Packet::VoteAnswer(said) if said.nonce == nonce && said.standing != Standing::NotLeader => {
                     answer = Some((said.standing, said.text.to_owned()));
                 }
@@ -295,17 +285,13 @@ impl Membership {
         Err(waits.map_or(MembershipError::NoLeader, why))
     }
 
-    /// Calls the roll, asks everybody the question, and listens for a [`STEP`].
-    fn round(
-        &self,
-        roll: &mut Roll,
-        question: Option<&[u8]>,
-        mut hear: impl FnMut(Packet<'_>),
-    ) -> io::Result<()> {
+    /// Calls the roll, sends everybody the step, and listens for a [`STEP`].
+    fn round(&self, roll: &mut Roll, step: Option<Step>, mut hear: impl FnMut(Packet<'_>)) -> io::Result<()> {
         let (mut packet, mut buffer) = (Vec::new(), [0; 2048]);
-        for question in question.into_iter().chain([&roll.inspection().encode()[..], &roll.question()[..]]) {
-            self.group.encode_payload(question, &mut packet);
-            for member in self.group.active().iter() {
+        for member in self.group.active().iter() {
+            let change = step.map(|step| roll.requests(member, step)).unwrap_or_default();
+            for payload in change.into_iter().chain([roll.inspection().encode(), roll.question()]) {
+                self.group.encode_payload(&payload, &mut packet);
                 ignore_transient(self.socket.send_to(&packet, self.group.members()[member.index()]))?;
             }
         }
@@ -318,7 +304,10 @@ impl Membership {
             let datagram = self.group.decrypt(&mut buffer[..length]);
             match self.group.parse(datagram) {
                 Some(Packet::Roster(roster)) => roll.hear(&roster, from),
-                Some(other) => hear(other),
+                Some(other) => {
+                    roll.on_packet(&other, from);
+                    hear(other);
+                }
                 None => response(datagram).into_iter().for_each(|response| roll.on_inspected(&response)),
             }
         }

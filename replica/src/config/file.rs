@@ -84,6 +84,7 @@ pub(super) fn parse(text: &str, look_up: &mut LookUp<'_>) -> Result<Group, Confi
         config,
         state_bytes_max,
         loss_window: ms.map(Duration::from_millis),
+        joins: false,
         auto_bootstrap: raw.auto_bootstrap.unwrap_or(true),
     })
 }

@@ -34,6 +34,8 @@ pub struct Group {
     pub(crate) state_bytes_max: Option<u64>,
     pub(crate) loss_window: Option<Duration>,
     pub(crate) auto_bootstrap: bool,
+    /// The member takes a census whenever its directory is empty.
+    pub(crate) joins: bool,
     pub(crate) listen_addresses: BTreeMap<u8, SocketAddr>,
 }
 
@@ -139,6 +141,7 @@ impl From<ClusterConfig> for Group {
             state_bytes_max: None,
             loss_window: None,
             auto_bootstrap: true,
+            joins: false,
             listen_addresses: BTreeMap::new(),
         }
     }

@@ -198,7 +198,8 @@ pub enum Warning {
     /// The group was founded more than once, and a directory of another founding is in use.
     #[error(
         "replica {member} has a different cluster ID from this replica, so they ignore each other. \
-         Bootstrap the one whose data directory is obsolete with an empty directory. In a restored group, all must start \
+         Bootstrap the one whose data directory is obsolete with an empty directory, or replace it if its ID has \
+         run in the other group. In a restored group, all must start \
          from the same backup"
     )]
     OtherFounding {
@@ -216,7 +217,8 @@ pub enum Warning {
     /// A member should have answered long ago.
     #[error(
         "replica {member} does not respond: check that it is running, that firewalls allow UDP in both \
-         directions, and that no IPsec policy lacks a key (`ip xfrm policy`)"
+         directions, that both replicas have an up-to-date cluster.toml, and that no IPsec policy lacks a key \
+         (`ip xfrm policy`). If it is lost for good, replace it"
     )]
     Silent {
         /// The member.

@@ -17,6 +17,7 @@ use crate::machine::StateMachine;
 use crate::wire::batch::{self, BatchEntry};
 use crate::wire::compat;
 use crate::wire::info::Version;
+use crate::wire::recovery::Step;
 
 /// Settings.
 impl<M: StateMachine> Replica<M> {
@@ -83,6 +84,16 @@ impl<M: StateMachine> Replica<M> {
         self.fit_batches();
         // The leader promotes a member only when the others know it.
         others.iter().for_each(|to| self.peers.send_info(&mut self.ctx, &self.state, to));
+    }
+
+    /// Whether a membership request must be ignored (M10).
+    pub(crate) fn is_request_outdated(
+        &mut self,
+        nonce: u64,
+        seen: Option<(u32, OpNumber)>,
+        step: Step,
+    ) -> bool {
+        self.membership.requests.is_outdated(&self.ctx, &self.state, (nonce, step), seen)
     }
 
     /// Takes the next step to promote or demote a member. `only_tries` makes it a dry run.

@@ -27,6 +27,12 @@ pub struct Context {
     pub wall_clock_ms: u64,
     /// Members that get no messages (M9).
     pub removed: ReplicaSet,
+    /// See [`Starts::current`](super::identity::Starts::current).
+    pub start_id: u64,
+    /// The peers that have passed the handshake. The others may take this process for an earlier one, and get no message about a view.
+    pub admitted: ReplicaSet,
+    /// A restarted replica takes part in no view until it has met all peers, or until this time (D7).
+    pub awaits_peers_until: Option<u64>,
     /// The driver runs the state machine's jobs.
     pub lends_jobs: bool,
     /// Inputs do not wait for a restore. The thread's timing then affects the outputs, which a simulation cannot have.
@@ -43,6 +49,9 @@ impl Context {
         let (counters, responses, payloads, output) = Default::default();
         let removed = config.past.places.removed().without(config.me);
         Self {
+            start_id: config.past.starts.current(),
+            admitted: ReplicaSet::EMPTY,
+            awaits_peers_until: None,
             config,
             now,
             removed,
@@ -88,7 +97,9 @@ impl Context {
     }
 
     pub fn send(&mut self, to: ReplicaId, message: PeerMessage) {
-        if !self.removed.contains(to) {
+        let takes_part =
+            self.start_id == 0 || self.admitted.contains(to) && self.awaits_peers_until.is_none();
+        if !self.removed.contains(to) && (takes_part || message.view().is_none()) {
             self.push(Action::Send { to, message });
         }
     }

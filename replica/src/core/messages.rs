@@ -10,6 +10,7 @@ use super::transfer::{Chunk, Donor, Download, Fetch, Restorer};
 use super::{Action, Context, Departure, Intent, Replica, Role, hang_timeout_ns};
 use crate::machine::StateMachine;
 use crate::wire::compat;
+use crate::wire::identity::{Expectation, KnownStart};
 use crate::wire::peer::{PeerMessage, Refusal, ViewStart};
 
 impl<M: StateMachine> Replica<M> {
@@ -24,6 +25,10 @@ impl<M: StateMachine> Replica<M> {
         match message {
             PeerMessage::Info(info) => {
                 self.on_peer_message(now, from, incarnation, PeerMessage::Info(info.lasting()))
+            }
+            // The endpoint takes a lower incarnation for an older one. Its messages about views only prompt a challenge or a refusal.
+            _ if message.view().is_some() && self.peers[from].incarnation() != Some(incarnation) => {
+                self.on_peer_message(now, from, incarnation, message)
             }
             _ if message.is_of_its_moment() => self.ctx.ignore(),
             _ => self.on_peer_message(now, from, incarnation, message),
@@ -47,7 +52,9 @@ impl<M: StateMachine> Replica<M> {
             let refusal = PeerMessage::Refused { incarnation, reason: Refusal::REMOVED };
             return match message {
                 PeerMessage::Refused { .. } => ctx.ignore(),
-                _ => ctx.push(Action::Send { to: from, message: refusal }),
+                // A recovery may need the member, if the best log lacks its removal.
+                _ if !self.has_quorum() => self.ctx.ignore(),
+                _ => self.ctx.push(Action::Send { to: from, message: refusal }),
             };
         }
         let message = compat::modernize(message, ctx.config.members);
@@ -59,6 +66,11 @@ impl<M: StateMachine> Replica<M> {
             storage_id,
             is_welcome,
         };
+        if compat::starts_legacy_handshake(&message, own, state.past().founding()) {
+            peers[from].mark_legacy(incarnation);
+        }
+        let is_legacy =
+            ctx.start_id == 0 || peers[from].is_legacy(incarnation) || ctx.planted(Plant::K2) && !is_admitted;
         match message {
             // These were meant for an earlier incarnation of this replica.
             PeerMessage::Welcome { incarnation, .. }
@@ -68,14 +80,29 @@ impl<M: StateMachine> Replica<M> {
             {
                 ctx.ignore()
             }
-            PeerMessage::Hello { config_hash, born } => self.on_greeting(greeting(config_hash, born, false)),
-            PeerMessage::Welcome { config_hash, born, .. } => {
+            PeerMessage::Challenge { nonce } if ctx.start_id != 0 => {
+                self.on_challenge(from, incarnation, nonce)
+            }
+            PeerMessage::Introduction(theirs) if ctx.start_id != 0 => {
+                self.on_introduction(from, incarnation, &theirs)
+            }
+            PeerMessage::Identity(theirs) if is_admitted => self.on_identity(from, incarnation, &theirs),
+            PeerMessage::Hello { .. } if is_admitted && !is_legacy => {
+                peers.send_info(ctx, state, from);
+                self.send_identity(from);
+            }
+            PeerMessage::Hello { config_hash, born } if is_legacy => {
+                self.on_greeting(greeting(config_hash, born, false))
+            }
+            PeerMessage::Welcome { config_hash, born, .. } if is_legacy => {
                 self.on_greeting(greeting(config_hash, born, true))
             }
             PeerMessage::Refused { reason, .. } => peers.on_refused(ctx, state, from, incarnation, reason),
             PeerMessage::Met { life, in_view, held, .. } => {
-                if let Some(view) = handshake.detect_rollback(ctx, state, life, in_view, held) {
-                    self.freeze_for(Intent::Recover { view });
+                // A legacy peer knows nothing about later timelines.
+                if state.past().timeline.is_first() {
+                    let start = KnownStart { incarnation: life, ..Default::default() };
+                    self.check_rollback(Expectation { storage_id: 0, start, held, view: in_view });
                 }
                 self.ctx.send(from, PeerMessage::Remembers { life });
                 self.ctx.send_hello(from);
@@ -100,15 +127,16 @@ impl<M: StateMachine> Replica<M> {
                 peers.on_info(ctx, state, from, incarnation, info);
                 self.on_hosts_changed();
             }
+            _ if is_admitted && ctx.awaits_peers_until.is_some() && message.view().is_some() => ctx.ignore(),
             _ if is_admitted => {
                 handshake.observe(message.view(), !matches!(message, PeerMessage::AskStartView { .. }));
                 self.on_admitted_message(from, message);
             }
-            _ => ctx.ignore(),
+            _ => peers.on_unknown_incarnation(ctx, from),
         }
     }
 
-    fn on_hosts_changed(&mut self) {
+    pub(super) fn on_hosts_changed(&mut self) {
         if self.state.is_leader() {
             self.time.report_wrong_clocks(&mut self.ctx, &mut self.peers, self.state.voters().voters());
             self.fit_batches();
@@ -122,24 +150,30 @@ impl<M: StateMachine> Replica<M> {
         }
         if is_welcome || self.ctx.planted(Plant::K2) {
             if self.peers[from].incarnation() != Some(incarnation) {
-                self.admit(greeting);
+                let (has_restarted, start) =
+                    (self.peers[from].is_admitted(), KnownStart { incarnation, ..Default::default() });
+                self.peers.admit(&mut self.ctx, &mut self.state, from, (greeting.storage_id, start), false);
+                self.on_admitted(from, has_restarted);
+                self.identity_tick();
             }
             self.handshake.on_welcomed(&mut self.ctx, &mut self.peers, from);
             self.open_when_formed();
         }
         if !is_welcome && self.handshake.welcome(&mut self.ctx, &self.state, &mut self.peers, greeting) {
-            // The peer ignored everything before this Welcome.
-            match self.state.role() {
-                Role::ViewChange => self.repeat_view_change(from),
-                Role::Recovering => self.request_recovery(from),
-                _ => {}
-            }
+            self.repeat_requests(from);
         }
     }
 
-    fn admit(&mut self, greeting: Greeting) {
-        let (from, has_restarted) = (greeting.from, self.peers[greeting.from].is_admitted());
-        self.peers.admit(&mut self.ctx, &mut self.state, greeting);
+    /// Repeats what a peer has ignored before the handshake.
+    pub(super) fn repeat_requests(&mut self, to: ReplicaId) {
+        match self.state.role() {
+            Role::ViewChange => self.repeat_view_change(to),
+            Role::Recovering => self.request_recovery(to),
+            _ => {}
+        }
+    }
+
+    pub(super) fn on_admitted(&mut self, from: ReplicaId, has_restarted: bool) {
         self.on_hosts_changed();
         if has_restarted {
             // Its own lease has ended, and it may have forgotten its grant (L12).
@@ -162,6 +196,13 @@ impl<M: StateMachine> Replica<M> {
         let may_send_log = state.is_leader()
             || (role == Role::ViewChange && self.election.has_vote() && from == state.leader());
         match message {
+            PeerMessage::DoViewChangeAmong { view, .. }
+            | PeerMessage::StartView { view, .. }
+            | PeerMessage::RecoveryResponse { view, .. }
+                if !self.peers[from].is_checked_in(view) =>
+            {
+                ctx.ignore()
+            }
             PeerMessage::NeedPrepares { view, have, upto }
                 if !self.peers[from].supports(compat::STREAMS_LOG) =>
             {

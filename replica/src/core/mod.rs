@@ -8,9 +8,9 @@
 //!
 //! | layer | modules | |
 //! |---|---|---|
-//! | protocol | `normal`, `view_change`, `recovery`, `roles`, `start`, `messages`, `admin` | methods of [`Replica`], which connect the components |
+//! | protocol | `normal`, `view_change`, `recovery`, `identity`, `roles`, `start`, `messages`, `admin` | methods of [`Replica`], which connect the components |
 //! | components | `executor`, `read`, `transfer`, `membership`, `sessions`, `pipeline`, `time`, `pre_vote` | own their state and borrow the rest |
-//! | peers | `peers` | one record per member, and the handshake |
+//! | peers | `peers` | one record per member |
 //! | state | `state`, `context` | view, role, log and commit number, with their invariants; the output queue |
 
 pub mod arena;
@@ -84,6 +84,7 @@ pub struct Replica<M> {
     state: State,
     peers: Peers,
     handshake: peers::Handshake,
+    exchange: identity::Exchange,
     executor: executor::Executor<M>,
     backlog: executor::Backlog,
     restorer: transfer::Restorer<M>,
@@ -166,6 +167,7 @@ impl<M: StateMachine> Replica<M> {
             Role::ViewChange => self.election.deadline().min(fetch),
             Role::Recovering => self.recovery.deadline().min(fetch),
         };
+        let role = self.ctx.awaits_peers_until.unwrap_or(role);
         let any_role =
             self.handshake.deadline().min(self.donor.deadline()).min(self.membership.deadline(&self.state));
         let machine = if self.has_own_reads() { self.ctx.now } else { self.backlog.deadline() };
@@ -179,6 +181,7 @@ impl<M: StateMachine> Replica<M> {
             return;
         }
         self.handshake.tick(&mut self.ctx, &self.state, &self.peers);
+        self.identity_tick();
         self.open_when_formed();
         if self.has_own_reads() {
             self.run_reads();
@@ -191,6 +194,7 @@ impl<M: StateMachine> Replica<M> {
         self.membership.tick(ctx, state);
         peers.check_liveness(ctx, state, self.pre_vote.heard_at(), self.recovery.has_donor());
         match state.role() {
+            _ if ctx.awaits_peers_until.is_some() => {}
             Role::Forming => self.pre_vote_tick(),
             Role::Leader => self.leader_tick(),
             Role::Follower => {

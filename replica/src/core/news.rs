@@ -110,6 +110,24 @@ pub enum News {
         /// The voters without an intact log.
         members: ReplicaSet,
     },
+    /// No log in a quorum of votes holds a committed op (D17).
+    #[error(
+        "op {op} was committed, but the replicas that vote lack it, so the group waits. Start the replica with the newest data \
+         directory. If it is running, or lost for good, recover the group"
+    )]
+    AwaitsCommitted {
+        /// The op.
+        op: OpNumber,
+    },
+    /// The histories of two members cannot both be true (D17).
+    #[error(
+        "replica {member} and this replica have conflicting histories, so they ignore each other: data directories were restored, \
+         recovered or bootstrapped separately. If neither has a leader, recover the group"
+    )]
+    Conflict {
+        /// The other member.
+        member: ReplicaId,
+    },
     /// The operator recovers the group (D13).
     #[error("the operator accepted the loss of any writes after op {last_op}")]
     LossAccepted {
@@ -240,6 +258,8 @@ impl News {
             self,
             Self::Leaves { why: Departure::Alone, .. }
                 | Self::AwaitsLogs { .. }
+                | Self::AwaitsCommitted { .. }
+                | Self::Conflict { .. }
                 | Self::AwaitsOperator { .. }
                 | Self::LossAccepted { .. }
                 | Self::Outdated { .. }
@@ -258,7 +278,7 @@ impl News {
             Self::Recovered { op: last } | Self::CatchesUp { have: last } => op = Some(last),
             Self::ResumesVoting { view: of, op: last } => (view, op) = (Some(of), Some(last)),
             Self::GivesUp { first } => op = Some(first),
-            Self::LossAccepted { last_op } => op = Some(last_op),
+            Self::LossAccepted { last_op } | Self::AwaitsCommitted { op: last_op } => op = Some(last_op),
             Self::Applying { applied, .. } => op = Some(applied),
             Self::Declines { view: own, member: next } => (view, member) = (Some(own), Some(next)),
             Self::Fetches { .. }
@@ -268,7 +288,9 @@ impl News {
             | Self::Upgraded { .. }
             | Self::AwaitsLogs { .. }
             | Self::AwaitsOperator { .. } => {}
-            Self::Outdated { member: other, .. } | Self::Removed { member: other } => member = Some(other),
+            Self::Outdated { member: other, .. }
+            | Self::Removed { member: other }
+            | Self::Conflict { member: other } => member = Some(other),
             Self::Back { member: other } | Self::LeftToLeader { member: other, .. } => member = Some(other),
         }
         About { view, member, op, address: None }

@@ -1,10 +1,12 @@
 //! The contents of `past.json`: what a data directory knows about incarnations, the cluster ID and the membership.
 
+use super::identity::Starts;
+use crate::wire::history::{History, Timeline};
 use crate::wire::info::Version;
 use crate::wire::log_report::LogState;
 use crate::wire::place::Places;
 use crate::wire::voters::Electorate;
-use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
+use electrode::types::{ReplicaId, ReplicaSet, View};
 use serde::{Deserialize, Serialize};
 
 /// Rows of lives that are kept apart; the oldest become one.
@@ -12,7 +14,7 @@ const ROWS_MAX: usize = 1000;
 /// Whether a memory that is said to begin there has taken the place of one that is lost (D9). Such a memory has a number of its own, in
 /// the upper half; any other is known by the incarnation in which it began.
 pub fn is_replacement(born: u32) -> bool {
-    born >> 31 == 1
+    born & crate::wire::compat::REPLACEMENT_BIT != 0
 }
 
 /// What a directory knows of its replica's lives and of those of the others.
@@ -39,7 +41,7 @@ pub struct Past {
     /// With `forgot`: the replica may resume voting without the operator (D10).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     may_resume: bool,
-    /// Members whose data directories are refused (D13).
+    /// Members that a release without timelines has fenced (D13).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     fenced: Vec<ReplicaId>,
     /// The group's protocol version, from 3 on (M8). Release 0.1.1 refuses a directory that has it.
@@ -48,13 +50,22 @@ pub struct Past {
     /// This member started from a backup, which determines the cluster ID (D14).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     restored: bool,
+    /// The last recovery (D13). Releases without timelines refuse a directory that has one. The boxes keep an `Action` small.
+    #[serde(default, skip_serializing_if = "Timeline::is_first")]
+    pub(crate) timeline: Box<Timeline>,
+    /// This field and the next have files of their own, so that older releases can still open the directory.
+    #[serde(skip)]
+    pub(crate) starts: Box<Starts>,
+    /// As it was stored when the replica started.
+    #[serde(skip)]
+    pub(crate) history: Box<History>,
 }
 
 impl Past {
     /// Life `incarnation` begins after `before`, 0 for the first one. Earlier releases kept no account: what lies between the last
     /// life of this list and `before` was theirs.
     pub fn begin_life(&mut self, before: u32, incarnation: u32) {
-        let last = self.lives.last().map_or(0, |(_, last)| *last);
+        let last = self.last_incarnation();
         if before > last {
             self.lives.push((last + 1, before));
         }
@@ -71,6 +82,7 @@ impl Past {
         // Also the life that nobody met, 0.
         self.lives = vec![(0, incarnation)];
         (self.forgot, self.may_resume, self.recovers_in) = (true, false, view);
+        self.starts.recovered_view = view;
     }
 
     /// The view in which it was normal last, or a later one if it has something to make up for.
@@ -128,15 +140,30 @@ impl Past {
     pub fn log_state(&self) -> LogState {
         match (self.forgot, self.may_resume) {
             (false, _) => LogState::Intact,
-            (true, true) => LogState::Uncertain,
-            (true, false) => LogState::Incomplete,
+            // The `recover` of an older release let a replaced or rolled-back log resume, which is not safe.
+            (true, true) if self.recovers_in == View(0) => LogState::Uncertain,
+            (true, _) => LogState::Incomplete,
         }
     }
 
-    /// Lets an incomplete log resume, and drops a membership change that no log holds any more.
-    pub(super) fn accept_loss(&mut self, last_op: OpNumber) {
-        self.may_resume = true;
-        self.electorate.take_if(|voters| voters.since > last_op);
+    /// Drops the membership changes that a recovery has given up.
+    pub(super) fn enter_timeline(&mut self, timeline: Timeline) {
+        (*self.timeline, self.founding) = (timeline, timeline.cluster_id);
+        self.electorate.take_if(|voters| voters.since > timeline.start.op);
+        self.places.rewind(timeline.start.op);
+        // The timeline decides who is fenced, and no earlier promise counts in it.
+        self.fenced.clear();
+        self.met.clear();
+    }
+
+    /// Makes the next incarnation higher than `known`, without claiming that one.
+    pub(super) fn skip_incarnations(&mut self, known: u32) {
+        self.add(known + 1);
+    }
+
+    /// The next incarnation follows this one.
+    pub(crate) fn last_incarnation(&self) -> u32 {
+        self.lives.last().map_or(0, |(_, last)| *last)
     }
 
     pub(super) fn mark_intact(&mut self) {

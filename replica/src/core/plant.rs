@@ -100,6 +100,13 @@ plants! {
     R1, "D14", "unit test only: a restored member admits an initial voter that lacks the backup";
     R2, "D16", "unit test only: an empty member bootstraps once a majority reports no state";
     J3, "D15", "unit test only: a state machine on disk applies ops that its member has not stored";
+    O1, "D17", "with --operator: a view starts from a log that lacks an op which a voter knows to be committed";
+    O2, "D17", "with --operator: members do not compare their histories";
+    O3, "D13", "with --operator: members of different timelines work together";
+    O4, "D7", "with --operator: a restarted member votes before it has met its peers";
+    O5, "D16", "with --operator: an empty member bootstraps although a running group contacts it";
+    R3, "D9", "unit test only: a replacement supersedes the old directory before it has recovered";
+    V4, "M10", "unit test only: a membership request counts however old it is";
 }
 
 impl Plant {
@@ -110,7 +117,24 @@ impl Plant {
 
     /// Whether it concerns writers, backups, or state machines that are slow or on disk, which no seed draws.
     pub fn needs_unit_test(self) -> bool {
-        matches!(self, Self::J1 | Self::J2 | Self::W1 | Self::W2 | Self::W3 | Self::R1 | Self::R2 | Self::J3)
+        matches!(
+            self,
+            Self::J1
+                | Self::J2
+                | Self::W1
+                | Self::W2
+                | Self::W3
+                | Self::R1
+                | Self::R2
+                | Self::J3
+                | Self::V4
+                | Self::R3
+        )
+    }
+
+    /// Whether only the simulated operator exposes it.
+    pub fn needs_operator(self) -> bool {
+        self.name().starts_with('O')
     }
 
     /// Whether it is in the model of the kernel's side or in how that outlives its process, and not in what ships:
@@ -143,9 +167,9 @@ impl FromStr for Plant {
 
 /// A set of broken rules; empty everywhere but in tests and `simulate --plant`.
 #[derive(Copy, Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Plants(u64);
+pub struct Plants(u128);
 
-const _: () = assert!(Plant::ALL.len() <= 64);
+const _: () = assert!(Plant::ALL.len() <= 128);
 
 impl Plants {
     /// No rule is broken.
@@ -181,7 +205,7 @@ mod tests {
             let one = Plants::from(*plant);
             assert_eq!(Plant::ALL.iter().filter(|p| one.has(**p)).collect::<Vec<_>>(), [plant]);
         }
-        assert_eq!(Plant::ALL.len(), 63);
+        assert_eq!(Plant::ALL.len(), 70);
         assert!("A10".parse::<Plant>().is_err());
     }
 }

@@ -65,6 +65,11 @@ impl<M: StateMachine> Replica<M> {
         !self.state.is_normal() || self.pre_vote.is_leader_silent(&self.ctx, &self.state)
     }
 
+    /// The ID of the timeline, and what is known about its log.
+    pub(crate) fn history(&self) -> (u64, &crate::wire::history::History) {
+        (self.state.past().timeline.id, self.state.history())
+    }
+
     /// The log.
     pub fn log(&self) -> &Log {
         self.state.log()

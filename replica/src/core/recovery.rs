@@ -8,8 +8,7 @@
 //! includes the best log of the group, so the view change keeps every entry that survived on any voter.
 //!
 //! Only an [uncertain](LogState::Uncertain) replica resumes. An [incomplete](LogState::Incomplete) one waits until the operator accepts
-//! the loss (D13). The operator can also fence members: nobody waits for their reports, and their data directories are refused from
-//! then on, because these may hold committed ops that the group gave up.
+//! the loss (D13).
 
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
 
@@ -17,7 +16,6 @@ use super::plant::Plant;
 use super::transfer::Fetch;
 use super::{Departure, Fatal, LogReport, LogState, NEVER, News, Past, Replica, Role, Survey};
 use crate::machine::StateMachine;
-use crate::wire::batch;
 use crate::wire::peer::{PeerMessage, ViewStart};
 
 #[derive(Debug, Default)]
@@ -85,7 +83,7 @@ impl<M: StateMachine> Replica<M> {
         self.recovery.request_at = self.ctx.now.max(self.ctx.config.recover_at_ns);
     }
 
-    fn retry_recovery(&mut self) {
+    pub(super) fn retry_recovery(&mut self) {
         let recovery = &mut self.recovery;
         recovery.nonce += 1;
         recovery.earlier = self.fetch.take().or(recovery.earlier.take());
@@ -117,7 +115,11 @@ impl<M: StateMachine> Replica<M> {
             Role::ViewChange if !self.election.is_decided() => {
                 ctx.send(from, PeerMessage::NotNormal { nonce, recovering: false })
             }
-            _ if !state.is_normal() || (is_ahead && !state.may_have_promised(from)) => ctx.ignore(),
+            _ if !state.is_normal()
+                || (is_ahead && !state.may_have_promised(from) && self.peers[from].start_id() == 0) =>
+            {
+                ctx.ignore()
+            }
             // The leader is alive, so this is a late copy.
             _ if is_leader && !is_ahead && !self.pre_vote.is_leader_silent(ctx, state) => ctx.ignore(),
             // The member cannot recover below its view, nor in a view that it led (D4).
@@ -131,7 +133,9 @@ impl<M: StateMachine> Replica<M> {
                     self.peers.send_info(ctx, state, from);
                 }
                 let start = state.is_leader().then(|| self.leader.view_start(state));
-                ctx.send(from, PeerMessage::RecoveryResponse { nonce, view: state.view(), start });
+                self.peers.confirm(ctx, state, from);
+                self.send_identity(from);
+                self.ctx.send(from, PeerMessage::RecoveryResponse { nonce, view: self.state.view(), start });
             }
         }
     }
@@ -151,6 +155,9 @@ impl<M: StateMachine> Replica<M> {
             && let Some((view, Some(start))) = peers[leader].activity.recovery_response
             && view == highest
         {
+            if state.is_lost_in(view, start.position()) && !ctx.planted(Plant::O2) {
+                return self.yield_to(leader);
+            }
             recovery.target = Some((view, start));
             self.fetch =
                 Some(Fetch::start(ctx, leader, view, state.commit(), start.last_op, recovery.earlier.take()));
@@ -164,7 +171,7 @@ impl<M: StateMachine> Replica<M> {
         let Some(((view, start), fetched)) = self.recovery.target.zip(Fetch::finish(&mut self.fetch)) else {
             return;
         };
-        if !self.install(fetched, view) {
+        if !self.install(fetched, view, start) {
             return self.retry_recovery();
         }
         self.ctx.counters.recoveries += 1;
@@ -177,6 +184,8 @@ impl<M: StateMachine> Replica<M> {
     fn mark_log_intact(&mut self) {
         if self.state.past().forgot() {
             self.state.update_past(&mut self.ctx, Past::mark_intact);
+            // The peers store this start now (D9).
+            self.peers.others().iter().for_each(|to| self.send_identity(to));
         }
     }
 
@@ -231,7 +240,7 @@ impl<M: StateMachine> Replica<M> {
     fn try_resume(&mut self, round: Round) -> Option<News> {
         let (me, own, mut logs) = (self.ctx.config.me, self.log_report(), round.logs);
         logs.add(me, own);
-        let voters = logs.voters().difference(self.fenced());
+        let voters = logs.voters().difference(self.state.past().fenced());
         // A member in a view change has an intact log, although older versions send no report.
         let others = voters.difference(logs.intact()).difference(round.changing_view);
         if logs.is_quorum(voters.difference(others)) {
@@ -247,13 +256,19 @@ impl<M: StateMachine> Replica<M> {
         }
         // A restart derives the lease grant from the last normal view, so that changes only after the grant has expired (L12).
         if next == me && self.grant.has_expired(&self.ctx) {
-            self.ctx.report(News::ResumesVoting { view: own.view, op: own.last_op });
-            self.state.set_last_normal_view(own.view);
-            self.state.save_views(&mut self.ctx);
-            self.mark_log_intact();
-            self.start_view_change(self.state.next_view());
+            self.exchange.prefer_log(&self.ctx, logs.best(voters)?.1.position());
+            self.resume_voting(own);
         }
         None
+    }
+
+    /// Votes with the log as it is.
+    pub(super) fn resume_voting(&mut self, own: LogReport) {
+        self.ctx.report(News::ResumesVoting { view: own.view, op: own.last_op });
+        self.state.set_last_normal_view(own.view);
+        self.state.save_views(&mut self.ctx);
+        self.mark_log_intact();
+        self.start_view_change(self.state.next_view());
     }
 
     pub(crate) fn log_report(&self) -> LogReport {
@@ -265,38 +280,5 @@ impl<M: StateMachine> Replica<M> {
             _ => self.state.last_normal_view(),
         };
         LogReport { state, view, last_op, voters: self.state.voters_at(last_op) }
-    }
-
-    /// Cluster time of the last op in the log, in Unix milliseconds; 0 if there is none.
-    pub(crate) fn last_op_time_ms(&self) -> u64 {
-        let batch =
-            self.state.log().get(self.state.last_op()).and_then(|entry| batch::open(&entry.payload).ok());
-        batch.map_or(self.executor.clock_ms(), |(time_ms, _)| time_ms)
-    }
-
-    pub(crate) fn fenced(&self) -> ReplicaSet {
-        self.state.past().fenced()
-    }
-
-    /// The operator gives up the logs of these members.
-    pub(crate) fn fence(&mut self, members: ReplicaSet) {
-        let members = members.without(self.ctx.config.me).difference(self.fenced());
-        if !members.is_empty() {
-            self.state.update_past(&mut self.ctx, |past| {
-                past.set_fenced(past.fenced().iter().chain(members.iter()).collect())
-            });
-            for member in members.intersection(self.peers.others()).iter() {
-                self.handshake.disconnect(&mut self.ctx, &self.state, &mut self.peers, member);
-            }
-        }
-    }
-
-    /// The operator accepts the loss of everything after `last_op`, where the best log ends.
-    pub(crate) fn accept_loss(&mut self, last_op: OpNumber) {
-        self.state.discard_reported_voters(last_op);
-        if self.state.role() == Role::Recovering && self.state.past().log_state() == LogState::Incomplete {
-            self.state.update_past(&mut self.ctx, |past| past.accept_loss(last_op));
-            self.ctx.report(News::LossAccepted { last_op });
-        }
     }
 }

@@ -192,7 +192,12 @@ impl<M: StateMachine> Replica<M> {
 
     /// Replaces the log with that of `view`. The log is on disk before the last normal view says so (D3). Returns false if the
     /// replica has stopped or has to fetch again.
-    pub(super) fn install(&mut self, fetched: Fetched, view: View) -> bool {
+    pub(super) fn install(&mut self, fetched: Fetched, view: View, start: ViewStart) -> bool {
+        // The replica may have learnt more during the fetch (D17).
+        let is_unsafe = self.state.is_obsolete(view) || self.state.is_lost_in(view, start.position());
+        if is_unsafe && !self.ctx.planted(Plant::O1) && !self.ctx.planted(Plant::O2) {
+            return false;
+        }
         let Fetched { keep, snapshot, entries } = fetched;
         let snapshot = match snapshot.map(|snapshot| self.restore_fetched(snapshot)) {
             Some(None) => return false,
@@ -221,6 +226,7 @@ impl<M: StateMachine> Replica<M> {
         let is_saved = !self.ctx.config.durable && self.state.role() == Role::ViewChange;
         self.advance_view(view);
         self.state.set_last_normal_view(view);
+        self.state.record_start(&self.ctx, start.position());
         if self.ctx.planted(Plant::P6) {
             self.state.save_views(&mut self.ctx);
         }

@@ -5,6 +5,7 @@ use electrode::types::{OpNumber, ReplicaSet, View};
 use thiserror::Error;
 
 use super::executor::Executor;
+use super::identity::Exchange;
 use super::log::{LogEntry, NotContiguous};
 use super::normal::{Follower, Leader};
 use super::peers::{Handshake, Peer};
@@ -121,7 +122,11 @@ impl<M: StateMachine> Replica<M> {
                 (config.past.forgot() && !config.plants.has(Plant::P17)).then(Default::default)
             }
         };
-        let state = State::new(&config, views.map(|(view, normal)| (config.past.recovers_in(view), normal)));
+        let state = State::new(
+            &config,
+            views
+                .map(|(view, normal)| (config.past.recovers_in(view).max(config.past.timeline.view), normal)),
+        );
         let mut ctx = Context::new(now, config);
         let machine = machines.make();
         let restorer = Restorer::new(machines, &machine);
@@ -129,6 +134,7 @@ impl<M: StateMachine> Replica<M> {
         let mut replica = Self {
             peers: Peers::new(&ctx, views.is_none()),
             handshake: Handshake::new(&ctx, views.is_some()),
+            exchange: Exchange::new(&mut ctx, views.is_some()),
             executor: Executor::new(&mut ctx, service),
             backlog: Default::default(),
             deferred: Default::default(),
@@ -171,6 +177,7 @@ impl<M: StateMachine> Replica<M> {
         }
         replica.handshake.tick(&mut replica.ctx, &replica.state, &replica.peers);
         replica.peers.follow_version(&mut replica.ctx, &mut replica.state);
+        replica.identity_tick();
         replica.open_when_formed();
         Ok(replica)
     }
@@ -210,7 +217,12 @@ impl<M: StateMachine> Replica<M> {
     /// In view 0, a follower opens its gate once it has admitted the leader. The leader needs all initial voters or, after a wait, a quorum.
     pub(super) fn open_when_formed(&mut self) {
         let open_at = self.formation.open_at.take();
-        if self.state.role() != Role::Forming || !self.may_start_view() {
+        let is_open = if self.state.is_own_view() {
+            self.state.is_view_unused()
+        } else {
+            !self.state.is_obsolete(self.state.view())
+        };
+        if self.state.role() != Role::Forming || !self.may_start_view() || !is_open {
             return;
         }
         let Self { ctx, state, .. } = self;
@@ -221,6 +233,9 @@ impl<M: StateMachine> Replica<M> {
         }
         let has_leader = !state.is_own_view() && admitted.contains(state.leader());
         if has_leader || admitted.len() == ctx.config.members || ctx.now >= self.formation.deadline() {
+            if state.is_own_view() {
+                state.record_start(ctx, Default::default());
+            }
             self.open_gate();
             if self.state.is_leader() && self.state.last_op() > OpNumber(0) {
                 // As after an election, the acks for a barrier show what each follower holds.

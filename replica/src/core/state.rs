@@ -12,6 +12,7 @@ use super::log::{Log, LogEntry, NotContiguous};
 use super::past::Past;
 use super::plant::{Plant, Plants};
 use crate::wire::compat::{self, leader_of};
+use crate::wire::history::{History, Position, StartedView, Timeline};
 use crate::wire::info::Version;
 use crate::wire::place::Place;
 use crate::wire::voters::Electorate;
@@ -52,6 +53,7 @@ pub struct State {
     /// The latest voter change that a peer has applied.
     reported_voters: Option<Electorate>,
     past: Past,
+    history: History,
 }
 
 /// Transitions.
@@ -75,6 +77,7 @@ impl State {
             committed_voters: None,
             reported_voters: None,
             past: config.past.clone(),
+            history: History::clone(&config.past.history),
         }
     }
 
@@ -165,7 +168,36 @@ impl State {
         let op = op.min(self.last_op());
         let grows = op > self.commit;
         self.commit = self.commit.max(op);
+        // An inherited op may be missing from views between its own and this one, so it says nothing about those.
+        let (known, new) = (self.history.committed, Position { view: self.view, op });
+        let is_own_op =
+            || known.view == self.view || self.log.get(op).is_some_and(|entry| entry.view == self.view);
+        if grows && new > known && is_own_op() {
+            self.history.committed = new;
+        }
         grows
+    }
+
+    pub fn history_mut(&mut self) -> &mut History {
+        &mut self.history
+    }
+
+    /// Records that the current view starts with the log that ends at `origin`. Only its leader knows its ID.
+    pub fn record_start(&mut self, ctx: &Context, origin: Position) {
+        let id = if self.is_own_view() { ctx.start_id as u32 } else { 0 };
+        self.history.add(StartedView { view: self.view, origin, id });
+    }
+
+    /// The only way in which a replica forgets a commit (D13).
+    pub fn enter_timeline(&mut self, ctx: &mut Context, timeline: Timeline) {
+        if self.last_op() == OpNumber(0) {
+            // It may have heard these from a member with another history.
+            self.history = History::default();
+            self.past.places.rewind(OpNumber(0));
+        }
+        self.history.rewind(timeline.start);
+        (self.history.committed, self.reported_voters) = (timeline.start, None);
+        self.update_past(ctx, |past| past.enter_timeline(timeline));
     }
 
     #[inline]
@@ -336,6 +368,26 @@ impl State {
         &self.past
     }
 
+    pub fn history(&self) -> &History {
+        &self.history
+    }
+
+    /// Whether a later view is known to have started.
+    pub fn is_obsolete(&self, view: View) -> bool {
+        Some(view) < self.history.last_view() || view < self.past.timeline.view
+    }
+
+    /// Whether this replica can be the first to start the current view.
+    pub fn is_view_unused(&self) -> bool {
+        !self.is_obsolete(self.view) && self.history.last_view() != Some(self.view)
+    }
+
+    /// Whether a view that started with the log that ends at `origin` lacks an op that is known to be committed (D17).
+    pub fn is_lost_in(&self, view: View, origin: Position) -> bool {
+        self.history.rules_out(StartedView { view, origin, id: 0 })
+            || view > self.last_normal_view && origin.op < self.commit
+    }
+
     /// The group's protocol version.
     pub fn version(&self) -> Version {
         self.past.protocol_version.unwrap_or(self.view_version())
@@ -356,9 +408,10 @@ impl State {
         self.log.electorate_at(op).unwrap_or_else(|| self.committed_voters())
     }
 
-    /// The current voters. A replica without a log relies on its stored metadata and on its peers.
+    /// The current voters. A replica that lacks committed ops relies on its stored metadata and on its peers.
     pub fn voters(&self) -> Electorate {
-        if matches!(self.role, Role::Forming | Role::Recovering) {
+        let is_behind = self.role == Role::ViewChange && self.last_op() < self.history.committed.op;
+        if is_behind || matches!(self.role, Role::Forming | Role::Recovering) {
             self.latest_voters()
         } else {
             self.voters_at(self.last_op())
@@ -405,6 +458,6 @@ impl State {
     }
 
     pub fn next_view(&self) -> View {
-        self.view_from(self.view.next(), None)
+        self.view_from(self.view.next().max(self.past.timeline.view), None)
     }
 }

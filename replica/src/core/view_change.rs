@@ -18,6 +18,7 @@ use super::transfer::Fetch;
 use super::{Context, Departure, Electorate, Intent, NEVER, News, Replica, Role, State};
 use crate::machine::StateMachine;
 use crate::wire::compat;
+use crate::wire::history::Position;
 use crate::wire::peer::{PeerMessage, ViewStart, Vote};
 
 /// A member that was slow to announce the view may have a slow disk, and needs this many more syncs before the view starts.
@@ -45,6 +46,9 @@ pub struct Election {
     attempts: u32,
     /// Since the last commit, this replica has passed a view on because it was behind.
     has_declined: bool,
+    /// A committed op that the votes for this view lack, and the last one that was reported.
+    lacks: Option<OpNumber>,
+    reported_lack: Option<OpNumber>,
     /// Limits the rate of AskStartView, in every role.
     ask_start_at: u64,
 }
@@ -55,7 +59,7 @@ impl Election {
     }
 
     pub fn reset_backoff(&mut self) {
-        (self.attempts, self.has_declined) = (0, false);
+        (self.attempts, self.has_declined, self.reported_lack) = (0, false, None);
     }
 
     pub fn has_vote(&self) -> bool {
@@ -81,7 +85,10 @@ impl Election {
 fn own_vote(ctx: &Context, state: &State) -> (Vote, Electorate) {
     let last_entry = state.log().get(state.last_op()).filter(|_| ctx.planted(Plant::B1));
     let last_normal_view = last_entry.map_or(state.last_normal_view(), |entry| entry.view);
-    (Vote { last_normal_view, last_op: state.last_op(), commit: state.commit() }, state.voters())
+    (
+        Vote { last_normal_view, last_op: state.last_op(), commit: state.commit() },
+        state.voters_at(state.last_op()),
+    )
 }
 
 /// How much of the log is certainly part of the new view's log. The logs of one view are prefixes of its leader's. Of any other log,
@@ -184,9 +191,21 @@ impl<M: StateMachine> Replica<M> {
             vote_at: if grant.has_expired(ctx) { NEVER } else { grant.until() },
             timeout_at: since + (ctx.config.view_change_timeout_ns << election.attempts.min(3)),
             attempts: election.attempts.saturating_add(1),
+            lacks: None,
+            reported_lack: election.reported_lack,
             has_declined: election.has_declined,
             ask_start_at: election.ask_start_at,
         };
+    }
+
+    /// Takes part in the view change that has waited for the handshakes after a restart.
+    pub(super) fn resume_view_change(&mut self) {
+        if self.is_changing_view() {
+            self.election.reset_backoff();
+            self.await_view(self.election.has_vote);
+            self.ctx.broadcast(&announcement(&self.state));
+            self.cast_vote();
+        }
     }
 
     /// A member has left all views before `view`, so it serves no more reads under a lease from them.
@@ -199,7 +218,10 @@ impl<M: StateMachine> Replica<M> {
 
     fn cast_vote(&mut self) {
         self.send_vote();
-        if self.state.is_own_view() && self.grant.has_expired(&self.ctx) {
+        if self.state.is_own_view()
+            && self.ctx.awaits_peers_until.is_none()
+            && self.grant.has_expired(&self.ctx)
+        {
             self.count_vote(self.ctx.config.me, own_vote(&self.ctx, &self.state));
         }
     }
@@ -214,7 +236,9 @@ impl<M: StateMachine> Replica<M> {
             // The info goes first, because the leader needs it as soon as it has the votes.
             self.peers.send_info(ctx, state, state.leader());
             let (vote, voters) = own_vote(ctx, state);
-            ctx.send(state.leader(), compat::vote_message(state.view(), vote, voters));
+            let (leader, message) = (state.leader(), compat::vote_message(state.view(), vote, voters));
+            self.send_identity(leader);
+            self.ctx.send(leader, message);
         }
     }
 
@@ -300,9 +324,21 @@ impl<M: StateMachine> Replica<M> {
         {
             return;
         }
+        // Unless directories were restored or recovered, the best log of any quorum passes (D17).
+        let (log, committed) =
+            (Position { view: best.last_normal_view, op: best.last_op }, state.history().committed);
+        if !(log.covers(committed) && log.op >= commit && state.is_view_unused() || ctx.planted(Plant::O1)) {
+            self.election.lacks = Some(committed.op.max(commit));
+            return;
+        }
+        self.election.lacks = None;
+        if self.exchange.awaits_better_log(ctx, log) {
+            return;
+        }
         if !voters.has(ctx.config.me) {
             // A member with an old log took this replica for a voter.
-            return self.start_view_change(self.state.next_view());
+            let view = state.later_views().find(|view| voters.has(state.leader_of(*view)));
+            return self.start_view_change(view.unwrap_or(self.state.next_view()));
         }
         if let Some(view) = self.view_of_better_leader(voters, commit) {
             self.election.has_declined = true;
@@ -310,7 +346,7 @@ impl<M: StateMachine> Replica<M> {
             return self.start_view_change(view);
         }
         let Vote { last_normal_view: origin, last_op, .. } = best;
-        self.fetch_log(donor, ViewStart { origin, length: last_op, last_op, commit: commit.min(last_op) });
+        self.fetch_log(donor, ViewStart { origin, length: last_op, last_op, commit });
     }
 
     /// If this replica is far behind `commit`: the next view whose leader has voted and could serve much sooner.
@@ -345,7 +381,10 @@ impl<M: StateMachine> Replica<M> {
 
     pub(super) fn on_start_view(&mut self, from: ReplicaId, view: View, start: ViewStart) {
         match view.cmp(&self.state.view()) {
-            _ if self.state.leader_of(view) != from => self.ctx.ignore(),
+            _ if self.state.leader_of(view) != from || self.state.is_obsolete(view) => self.ctx.ignore(),
+            _ if self.state.is_lost_in(view, start.position()) && !self.ctx.planted(Plant::O2) => {
+                self.yield_to(from)
+            }
             Ordering::Greater => self.freeze_for(Intent::EnterView { view, start }),
             Ordering::Equal if self.is_changing_view() && !self.election.is_decided() => {
                 self.fetch_log(from, start)
@@ -375,7 +414,7 @@ impl<M: StateMachine> Replica<M> {
         let Some((start, fetched)) = self.election.start.zip(Fetch::finish(&mut self.fetch)) else {
             return self.election.extend(&self.ctx);
         };
-        if !self.install(fetched, self.state.view()) {
+        if !self.install(fetched, self.state.view(), start) {
             self.election.start = None;
             return;
         }
@@ -394,6 +433,7 @@ impl<M: StateMachine> Replica<M> {
         if !self.state.is_leader() {
             return self.ctx.ignore();
         }
+        self.send_identity(to);
         self.ctx.send(
             to,
             PeerMessage::StartView { view: self.state.view(), start: self.leader.view_start(&self.state) },
@@ -439,6 +479,11 @@ impl<M: StateMachine> Replica<M> {
     /// Tries the next view if a quorum is waiting. Otherwise a higher number would not help, so the replica retries this one.
     fn on_view_change_timeout(&mut self) {
         let Self { ctx, state, peers, election, .. } = self;
+        if let Some(op) = election.lacks.filter(|_| election.attempts > 2)
+            && election.reported_lack.replace(op) != Some(op)
+        {
+            ctx.report(News::AwaitsCommitted { op });
+        }
         // A member that has not announced the view recently may have moved on.
         let window = if ctx.planted(Plant::S1) { NEVER } else { ctx.config.view_change_timeout_ns };
         let waiting =

@@ -22,6 +22,7 @@ pub(super) struct CensusDriver {
     client: UdpSocket,
     me: ReplicaId,
     census: Census,
+    since: Instant,
 }
 
 impl CensusDriver {
@@ -31,7 +32,13 @@ impl CensusDriver {
         own.set_port(0);
         let client = UdpSocket::bind(own)?;
         client.set_nonblocking(true)?;
-        Ok(Self { server, client, me: config.me, census: Census::new(config, random_id()) })
+        Ok(Self {
+            server,
+            client,
+            me: config.me,
+            since: Instant::now(),
+            census: Census::new(config, random_id()),
+        })
     }
 
     /// Asks and responds until the member can start or `deadline` has passed.
@@ -49,14 +56,18 @@ impl CensusDriver {
                 send_at = Instant::now() + RESEND_INTERVAL;
             }
             let received = self.client.recv_from(&mut buffer).or_else(|_| self.server.recv_from(&mut buffer));
+            let now = self.since.elapsed().as_nanos() as u64;
             if let Some((length, from)) = ignore_transient(received)? {
+                if let Some(sender) = group.claimed_sender(&buffer[..length]) {
+                    self.census.on_contact(now, sender, members);
+                }
                 let packet = group.parse(group.decrypt_any(&mut buffer[..length]));
                 if let Some(reply) = packet.and_then(|packet| self.census.on_packet(packet, members)) {
                     group.encode_payload(&reply, &mut out);
                     ignore_transient(self.server.send_to(&out, from))?;
                 }
             }
-            let finding = self.census.finding(members);
+            let finding = self.census.finding(now, members);
             if finding == Finding::HasRun
                 || finding == Finding::IsNew && may_bootstrap
                 || Instant::now() >= deadline

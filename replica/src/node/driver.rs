@@ -98,6 +98,8 @@ pub struct Driver<M> {
     clients: Vec<session::Group>,
     /// The current addresses as other hosts know them. Those of unresolved members are unspecified.
     advertised: Vec<SocketAddr>,
+    /// A later start may take a census, which asks only the listed members.
+    pub(super) joins: bool,
     pacer: SnapshotPacer,
     log_slots: u64,
     quiet: u32,
@@ -147,6 +149,7 @@ impl<M: StateMachine> Driver<M> {
             listed: endpoint.members().to_vec(),
             advertised: endpoint.members().to_vec(),
             clients: Vec::new(),
+            joins: false,
             pacer: SnapshotPacer::default(),
             endpoint,
             incarnation,
@@ -275,6 +278,11 @@ impl<M: StateMachine> Driver<M> {
         &self.replica
     }
 
+    #[cfg(feature = "simulation")]
+    pub(crate) fn replica_mut(&mut self) -> &mut Replica<M> {
+        &mut self.replica
+    }
+
     /// Whether all that the replica decided has been done: nothing waits for a disk that is full.
     pub fn has_acted(&self) -> bool {
         self.saving.next.is_none()
@@ -352,6 +360,7 @@ impl<M: StateMachine> Driver<M> {
     }
 
     fn end_step(&mut self, events: usize) -> Option<(Duration, Patience)> {
+        self.save_history_if_due();
         self.storage.start_writing();
         self.publish();
         self.sleep(events).filter(|_| !self.has_work())

@@ -305,6 +305,7 @@ impl Opened {
             driver.warn(&format!("cannot record the state machine in the data directory: {error}"));
         }
         driver.advertise(group.replicas.clone());
+        driver.joins = group.joins;
         driver.state_dirs = state_dirs;
         driver.renew_from(keys);
         driver.close_with(stored.kernel_log);

@@ -119,8 +119,9 @@ impl Startup {
 
     /// Lets the other members decide what an empty data directory means. Otherwise the mode is always [`StartMode::Restart`].
     ///
-    /// The member is a replacement if any other has state, so its former directory must never be used again. It bootstraps
-    /// only if all listed members report that they have none, and cluster.toml does not set `auto_bootstrap = false`.
+    /// The member is a replacement if any other has state, and supersedes its former directory once it has recovered. It bootstraps
+    /// only if all listed members report that they have none, no other member contacts it for 2.5 s,
+    /// and cluster.toml does not set `auto_bootstrap = false`.
     #[must_use]
     pub fn join(self, joins: bool) -> Self {
         Self { joins, ..self }
@@ -178,6 +179,7 @@ impl Startup {
             }
             parsed => parsed?,
         };
+        group.joins = self.joins;
         group.durability = self.durability.unwrap_or(group.durability);
         if own_host.is_some() && group.listen_address(self.id).is_none() && !is_local(group.replicas[me]) {
             return Ok(Attempt::Waiting(format!(
@@ -228,9 +230,13 @@ impl Startup {
             Finding::IsNew => "no member has any state, and cluster.toml sets auto_bootstrap = false. Check the volumes, or \
                      remove that setting to form a new, empty group"
                 .into(),
-            Finding::Missing(missing) => format!(
+Finding::Listening => "no member in cluster.toml has any state. This replica listens for other members before it forms a new group".into(),
+Finding::Unlisted(member) => format!(
+                "the data directory is empty, and replica {member} of a running group is contacting this replica, but cluster.toml does \
+                 not list it. This replica waits for an up-to-date cluster.toml from another host"),
+Finding::Missing(missing) => format!(
                 "the data directory is empty, and the group may have run before. Waiting for {}, with the same \
-                 cluster.toml and keys",
+                 cluster.toml and keys. If they are gone for good, start this replica as a replacement instead",
                 missing.iter().map(describe).collect::<Vec<_>>().join(", ")
             ),
         }))

@@ -7,6 +7,7 @@ use electrode::config::{Acks, EndpointConfig};
 use electrode::simulation::{Clock, EndpointPlants, FastPath};
 use electrode::types::{OpNumber, ReplicaId, View};
 use electrode::{Endpoint, Event};
+use fastrand::Rng;
 
 use super::bytecode::{self, Programs};
 use super::check::{Violation, times};
@@ -25,6 +26,7 @@ use super::weather::{MS, PAYLOAD_BYTES, Times, US};
 use super::world::{Happening, Shared, World, lock};
 use crate::config::Durability;
 use crate::core::batcher::Batching;
+use crate::core::identity::Entropy;
 use crate::core::plant::{Plant, Plants};
 use crate::core::{Action, Fatal, GateRole, Memory, News, ReplicaConfig, Warning};
 use crate::node::driver::{DriverError, Observer};
@@ -274,8 +276,14 @@ pub(super) fn start(shared: &Shared, node: usize) {
         world.take_kernel_log(node, &left);
     }
     world.damage_tail(node);
+    let start_id = Rng::with_seed(world.seed << 24 | u64::from(life) << 8 | node as u64).u64(..);
+    // In every fifth seed, the members move from the legacy handshake to the current one as they restart.
+    let is_legacy = world.seed % 5 == 4 && life as usize <= 2 * node && !world.has_bad_disk();
     let machine = &mut world.nodes[node];
     machine.disk.begin_life(incarnation);
+    if !is_legacy {
+        machine.disk.past.starts.begin(Entropy { unix_ms: 0, random: start_id });
+    }
     machine.carriers = 0;
     machine.inbox.clear();
     machine.process = Process::Running;
@@ -394,10 +402,6 @@ pub(super) fn step(shared: &Shared, node: usize) {
         let file = lock(shared).new_file(node, driver.replica().config().everybody());
         if let Some(members) = file {
             driver.locate(members)?;
-        }
-        let loss = lock(shared).loss_to_accept(node);
-        if let Some(last_op) = loss {
-            driver.accept_loss(last_op);
         }
         votes::bring(&mut driver, &newcomers);
         if wish.is_some_and(|wish| wish.ask(&mut driver)) {

@@ -123,6 +123,7 @@ fn settle(shared: &Shared) {
         pump(shared, until);
         let mut world = lock(shared);
         world.change_keys();
+        world.recover_if_asked();
         world.tick_workload();
         if world.violation.is_some() || world.calm && world.settled().is_ok() {
             world.done = true;

@@ -10,9 +10,12 @@ use electrode::types::{OpNumber, ReplicaId, View};
 use super::disk::{Disk, Writing};
 use super::effect::{effect, pass_time};
 use super::kernel_path::left_log;
+use super::machine::Process;
 use super::world::{Happening, Shared, World, lock};
+use crate::core::identity::Coordinator;
 use crate::core::{LogState, Past, log::LogEntry, plant::Plant, snapshot::Snapshot};
-use crate::storage::{Durability, Progress, Storage, StorageError};
+use crate::storage::{Durability, HistoryRecord, Progress, Storage, StorageError};
+use crate::wire::recovery::{Datagram, RecoveryRequest};
 
 impl World {
     /// Durability `disk`: most power losses tear the tail. Replica 1 has a bad disk, and may also lose a synced batch.
@@ -20,7 +23,7 @@ impl World {
         // Together with lost or restored directories, these faults would need an operator.
         let is_only_loss =
             !self.calm && self.weather.gone_every_ns == 0 && self.weather.restore_every_ns == 0;
-        let has_bad_disk = node == 1 && self.weather.voters() >= 3 && self.weather.vote_every_ns == 0;
+        let has_bad_disk = node == 1 && self.has_bad_disk();
         let disk = &mut self.nodes[node].disk;
         if !std::mem::take(&mut disk.lost_power) || disk.state.is_none() || !is_only_loss {
             return;
@@ -34,15 +37,36 @@ impl World {
         trace!(self, "the log of r{node} is torn after op {end}");
     }
 
-    /// The operator accepts the loss if the group waits for that after the faults, but only for a disk that did drop synced data.
-    /// The checkers still require every committed op to survive. Returns where the longest log ends.
-    pub(super) fn loss_to_accept(&mut self, node: usize) -> Option<OpNumber> {
-        let machine = &mut self.nodes[node];
-        if !(self.calm && machine.disk.has_lost_synced_data && std::mem::take(&mut machine.awaits_operator)) {
-            return None;
+    pub(super) fn has_bad_disk(&self) -> bool {
+        let weather = &self.weather;
+        weather.durability == Durability::Disk
+            && weather.voters() >= 3
+            && [weather.vote_every_ns, weather.gone_every_ns, weather.restore_every_ns] == [0; 3]
+    }
+
+    /// The operator recovers the group if it waits for that after the faults, but only for a disk that did drop synced data.
+    /// The checkers still require every committed op to survive.
+    #[cfg_attr(not(debug_assertions), inline)]
+    pub(super) fn recover_if_asked(&mut self) {
+        if !self.calm
+            || !self.nodes.iter().any(|machine| machine.awaits_operator && machine.disk.has_lost_synced_data)
+        {
+            return;
         }
-        trace!(self, "the operator accepts the loss at r{node}");
-        self.nodes.iter().map(|machine| machine.disk.end()).max()
+        let mut coordinator = Coordinator::new(self.nodes.len(), self.now);
+        for is_planned in [false, true] {
+            for (member, machine) in (0..).map(ReplicaId).zip(&mut self.nodes) {
+                let Process::Asleep(driver) = &mut machine.process else { return };
+                let request =
+                    RecoveryRequest::parse(&coordinator.request(member)).expect("it is well-formed");
+                coordinator.on_response(&driver.replica_mut().on_recovery_request(request, true).encode());
+                machine.awaits_operator &= !is_planned;
+            }
+            if !is_planned {
+                let plan = coordinator.plan(false);
+                trace!(self, "the operator recovers the group: {plan:?}");
+            }
+        }
     }
 
     /// Durability `process`: a life begins with what the kernel logged for the one before; after a loss of power it knows that
@@ -167,7 +191,13 @@ impl Storage for SimStorage {
     }
 
     fn save_past(&mut self, past: &Past) -> Result<(), StorageError> {
-        self.sync("noting lives", |disk| disk.past.clone_from(past))
+        self.sync("noting lives", |disk| {
+            disk.past.history = std::mem::replace(&mut disk.past, past.clone()).history
+        })
+    }
+
+    fn save_history(&mut self, record: &HistoryRecord, _: bool) {
+        *lock(&self.shared).nodes[self.node].disk.past.history = record.history.clone();
     }
 
     fn append(&mut self, entry: &LogEntry) -> Result<(), StorageError> {

@@ -39,7 +39,8 @@ pub enum StorageError {
     },
     /// Another process has the directory.
     #[error(
-        "{} is in use by another process: two replicas must not share a data directory", path.display()
+        "{} is in use by another process: two replicas must not share a data directory, and only \
+         the directory of a stopped replica can be read", path.display()
     )]
     Locked {
         /// The directory.

@@ -9,7 +9,7 @@ use electrode::types::{OpNumber, ReplicaId, View};
 
 use super::disk;
 use super::files::Files;
-use super::state_file::{StateFile, host_entropy, incarnation_by_clock};
+use super::state_file::{StateFile, host_entropy};
 use super::{Empty, Opened, Persisted, Progress, Storage, StorageError, past_file, spare};
 use crate::core::Past;
 use crate::core::log::LogEntry;
@@ -36,12 +36,14 @@ impl MemoryStorage {
             return Err(StorageError::OrphanLog { path: files.path("") });
         }
         let before = found.as_ref().map_or(0, |found| found.persisted().incarnation);
+        let entropy = host_entropy();
         let begin =
-            || StateFile::begin_life(&*files, mode, id, config_hash, found.clone(), empty, host_entropy());
+            || StateFile::begin_life(&*files, mode, id, config_hash, found.clone(), empty, (&past, entropy));
         let (state, first_life) = spare::write(&*files, begin)?;
         let persisted = state.persisted().clone();
-        let past =
-            spare::write(&*files, || past_file::begin_life(&*files, past.clone(), before, &persisted))?;
+        let past = spare::write(&*files, || {
+            past_file::begin_life(&*files, past.clone(), before, &persisted, entropy)
+        })?;
         spare::set_aside(&*files);
         let storage = Self { kept: Some((files, state)) };
         Ok(Opened::new(Box::new(storage), first_life, persisted, past))
@@ -50,11 +52,12 @@ impl MemoryStorage {
     /// A storage that keeps nothing at all, for a replica without a data directory. Such a replica has one
     /// life: started again it does not know what it promised (D3).
     pub fn without_directory(id: ReplicaId, config_hash: u64) -> Opened {
-        let incarnation = incarnation_by_clock(host_entropy());
+        let entropy = host_entropy();
+        let (incarnation, born) = entropy.first_start(false);
         let persisted = Persisted {
             id,
             incarnation,
-            born: incarnation,
+            born,
             view: View(0),
             last_normal_view: View(0),
             config_hash,
@@ -62,6 +65,7 @@ impl MemoryStorage {
         };
         let mut past = Past::default();
         past.begin_life(0, incarnation);
+        past.starts.begin(entropy);
         Opened::new(Box::new(Self { kept: None }), true, persisted, past)
     }
 }

@@ -36,6 +36,7 @@ use bytes::Bytes;
 use electrode::kept;
 use electrode::types::{OpNumber, ReplicaId, View};
 
+pub use disk::HistoryRecord;
 pub use durability::Durability;
 pub use error::StorageError;
 pub use machine_file::check_machine;
@@ -95,6 +96,9 @@ pub trait Storage: Send {
     fn save_past(&mut self, _past: &Past) -> Result<(), StorageError> {
         Ok(())
     }
+
+    /// Queues what the replica knows to be committed, like [`Self::enqueue`] (D17). With `sync`, it is on disk before any later write to the log.
+    fn save_history(&mut self, _record: &HistoryRecord, _sync: bool) {}
 
     /// Queues a batch behind the log; [`Storage::poll`] tells when it is on disk. Blocks while too much is
     /// queued.

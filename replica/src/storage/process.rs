@@ -23,7 +23,27 @@ use super::{Durability, Empty, Opened, StorageError, checked, past_file};
 use crate::core::log::LogEntry;
 
 const FILE: &str = "process.json";
+const MOUNT_FILE: &str = "mount.json";
 const SCHEMA: u32 = 1;
+
+/// The mount on which the log was written.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Mount {
+    boot: String,
+    id: String,
+}
+
+impl Mount {
+    fn of(files: &dyn Files) -> Result<Self, StorageError> {
+        let boot =
+            files.boot_id().map_err(StorageError::io("reading the host's boot ID for", files.path("")))?;
+        Ok(Self {
+            boot,
+            id: files.mount_id().map_err(StorageError::io("identifying the mount of", files.path("")))?,
+        })
+    }
+}
 
 /// What the last life says of its log.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -38,8 +58,12 @@ struct Ending {
 }
 
 impl Ending {
-    fn lost_power(&self, boot: &str) -> bool {
-        !self.synced && self.boot != boot
+    /// Whether the host has rebooted or the volume was mounted again, while the log had unsynced writes.
+    fn lost_page_cache(&self, files: &dyn Files) -> Result<bool, StorageError> {
+        let (now, stored) = (Mount::of(files)?, checked::read::<Mount>(files, MOUNT_FILE, SCHEMA)?);
+        // An older release leaves the file as it is.
+        let was_remounted = stored.is_some_and(|stored| stored.boot == now.boot && stored.id != now.id);
+        Ok(!self.synced && (self.boot != now.boot || was_remounted))
     }
 
     fn write(&self, files: &dyn Files) -> Result<(), StorageError> {
@@ -124,9 +148,9 @@ pub(super) fn open_files(
     empty: Empty,
     options: Options,
 ) -> Result<(Opened, Option<Stepper>), StorageError> {
-    let (dir, boot) = (files.path(""), boot_id(&*files)?);
+    let (dir, mount) = (files.path(""), Mount::of(&*files)?);
     let ending: Option<Ending> = checked::read(&*files, FILE, SCHEMA)?;
-    let lost_power = ending.is_some_and(|ending| ending.lost_power(&boot));
+    let lost_power = ending.map_or(Ok(false), |ending| ending.lost_page_cache(&*files))?;
     let (mut opened, stepper) =
         disk::open(Arc::clone(&files), owner, empty, Options { lost_power, ..options })?;
     let end = last_op(opened.snapshot.as_ref(), &opened.log);
@@ -145,7 +169,8 @@ pub(super) fn open_files(
             opened.warnings.push(tail_lost(&dir));
         }
     }
-    let ending = Ending { boot, in_kernel: false, synced: false };
+    checked::write(&*files, MOUNT_FILE, SCHEMA, &mount)?;
+    let ending = Ending { boot: mount.boot, in_kernel: false, synced: false };
     ending.write(&*files)?;
     // It is of no use any more. Where the next one is to be, whoever cannot remove it hears of that then.
     let _ = remove(&path);
@@ -160,8 +185,10 @@ pub(super) fn read_tail(
     end: OpNumber,
     view: View,
 ) -> Result<Option<Vec<LogEntry>>, StorageError> {
-    let (boot, ending) = (boot_id(files)?, checked::read::<Ending>(files, FILE, SCHEMA)?);
-    let Some(ending) = ending.filter(|ending| !ending.lost_power(&boot)) else { return Ok(None) };
+    let ending = match checked::read::<Ending>(files, FILE, SCHEMA)? {
+        Some(ending) if !ending.lost_page_cache(files)? => ending,
+        _ => return Ok(None),
+    };
     let mut logged = Vec::new();
     let mut collect = |event: Event<'_>| {
         if let Event::Logged { view, first, last, payload } = event {
@@ -179,14 +206,10 @@ pub(super) fn last_op(snapshot: Option<&(OpNumber, Bytes)>, log: &[LogEntry]) ->
 
 pub(super) fn tail_lost(dir: &Path) -> String {
     format!(
-        "{}: the host rebooted, or the pinned log was removed: the writes that this replica acknowledged \
+        "{}: the host rebooted, the volume was mounted again, or the pinned log was removed: the writes that this replica acknowledged \
          last may be missing",
         dir.display()
     )
-}
-
-fn boot_id(files: &dyn Files) -> Result<String, StorageError> {
-    files.boot_id().map_err(StorageError::io("reading the host's boot ID for", files.path("")))
 }
 
 #[cfg(test)]

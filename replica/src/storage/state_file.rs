@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::files::Files;
 use super::{Empty, Persisted, StorageError, checked};
 use crate::client::session::random_id;
+use crate::core::Past;
 use crate::core::identity::Entropy;
 use crate::storage::Durability;
 use crate::wire::compat;
@@ -76,24 +77,21 @@ impl StateFile {
         config_hash: u64,
         found: Option<Self>,
         empty: Empty,
-        entropy: Entropy,
+        (past, entropy): (&Past, Entropy),
     ) -> Result<(Self, bool), StorageError> {
         let lived = found.as_ref().is_some_and(|state| state.lived);
-        let clock = incarnation_by_clock(entropy);
+
         let persisted = match found {
             None => {
                 let (view, last_normal_view) = (View(0), View(0));
-                let (incarnation, born) = match empty {
-                    Empty::Lost => (incarnation_of_replacement(entropy), 1 << 31 | entropy.random as u32),
-                    _ => (clock, clock),
-                };
+                let (incarnation, born) = entropy.first_start(empty == Empty::Lost);
                 let met = Vec::new();
                 Persisted { id, incarnation, born, view, last_normal_view, config_hash, met }
             }
-            Some(Self { persisted: last, .. }) => {
-                let next = last.incarnation.checked_add(1).expect("refused when it was found");
-                Persisted { incarnation: clock.max(next), ..last }
-            }
+            Some(Self { persisted: last, .. }) => Persisted {
+                incarnation: entropy.incarnation_after(last.incarnation.max(past.last_incarnation())),
+                ..last
+            },
         };
         let state = Self { durability, lived, persisted };
         state.write(files)?;
@@ -111,7 +109,7 @@ impl StateFile {
         Ok(Some(Self { durability, lived, persisted }))
     }
 
-    /// Whether the file is this replica's, and another life can follow it.
+    /// Whether the file is this replica's.
     fn check(
         &self,
         files: &dyn Files,
@@ -130,14 +128,6 @@ impl StateFile {
         }
         if found.config_hash != config_hash {
             return Err(StorageError::WrongConfig { path, found: found.config_hash, expected: config_hash });
-        }
-        // Here, and not when the next life begins: by then the end of the log may have been repaired.
-        if found.incarnation == u32::MAX {
-            return Err(StorageError::Damaged {
-                path,
-                offset: 0,
-                reason: "incarnation numbers are exhausted".into(),
-            });
         }
         Ok(())
     }
@@ -185,19 +175,6 @@ impl StateFile {
             if compat::version_of(state.view).has_dynamic_voters() { SCHEMA_CHANGEABLE } else { SCHEMA };
         checked::write(files, FILE, schema, &state)
     }
-}
-
-/// A number that no earlier life is likely to have had, for a life that follows none on file: the clock in
-/// hundredths of a second. Half the range, so that it never leaves later lives without numbers; never zero.
-pub fn incarnation_by_clock(entropy: Entropy) -> u32 {
-    ((entropy.unix_ms / 10) as u32 & (u32::MAX >> 1)).max(1)
-}
-
-/// A number above those of all lives that are lost: the upper half of the range, by the clock in half seconds, which lasts until 2060.
-/// The lost one can have been ahead of that only if it was started more often; then the others refuse this one.
-fn incarnation_of_replacement(entropy: Entropy) -> u32 {
-    const YEAR_2026_MS: u64 = 1_767_225_600_000;
-    1 << 31 | (entropy.unix_ms.saturating_sub(YEAR_2026_MS) / 500) as u32 & (u32::MAX >> 1)
 }
 
 pub(super) fn host_entropy() -> Entropy {

@@ -46,6 +46,33 @@ pub(crate) const STREAMS_LOG: Version = Version::REMOVAL;
 /// From this version on, a member understands Backlog.
 pub(crate) const REPORTS_BACKLOG: Version = Version::REMOVAL;
 
+/// Older releases recognise a replacement by this bit of its storage ID (D9).
+pub(crate) const REPLACEMENT_BIT: u32 = 1 << 31;
+
+/// Higher numbers name the reason in a refusal.
+pub(crate) const INCARNATION_MAX: u32 = u32::MAX - 16;
+
+/// Older releases refuse an incarnation that is below an earlier one. Theirs count hundredths of a second in the lower half of the
+/// range, and for a replacement half seconds since 2026 in the upper half.
+pub(crate) fn incarnation_by_clock(unix_ms: u64, is_replacement: bool) -> u32 {
+    const YEAR_2026_MS: u64 = 1_767_225_600_000;
+    match is_replacement {
+        true => REPLACEMENT_BIT | (unix_ms.saturating_sub(YEAR_2026_MS) / 500) as u32,
+        false => ((unix_ms / 10) as u32 & !REPLACEMENT_BIT).max(1),
+    }
+}
+
+/// Whether a message shows that its sender uses the legacy handshake with this incarnation, or would if it were of this cluster.
+pub(crate) fn starts_legacy_handshake(message: &PeerMessage, own: u32, cluster_id: u64) -> bool {
+    match *message {
+        PeerMessage::Welcome { incarnation, .. } | PeerMessage::Met { incarnation, .. } => incarnation == own,
+        PeerMessage::Founding { asks: true, number, .. } => {
+            number != cluster_id && number.min(cluster_id) != 0
+        }
+        _ => false,
+    }
+}
+
 /// An older release shows itself only by what it leaves unanswered. Each handshake query is sent when the previous one was skipped, so
 /// only a long series of losses makes a newer release skip this many.
 pub(crate) const QUERIES_MAX: u8 = 8;

@@ -4,6 +4,7 @@ use electrode::abi::MEMBERS_MAX;
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
 use serde::{Deserialize, Serialize};
 
+use super::history::Position;
 use super::voters::Electorate;
 
 /// Whether a log holds everything that its replica acknowledged.
@@ -30,6 +31,16 @@ pub struct LogReport {
     pub last_op: OpNumber,
     /// The voters according to this log.
     pub voters: Electorate,
+}
+
+impl LogReport {
+    pub(crate) fn position(&self) -> Position {
+        if self.last_op == OpNumber(0) {
+            Position::default()
+        } else {
+            Position { view: self.view, op: self.last_op }
+        }
+    }
 }
 
 /// The logs that members have reported.

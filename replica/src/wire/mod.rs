@@ -4,6 +4,8 @@ pub mod batch;
 pub mod codec;
 pub(crate) mod compat;
 mod fields;
+pub(crate) mod history;
+pub(crate) mod identity;
 pub(crate) mod info;
 pub(crate) mod log_report;
 pub mod message;

@@ -2,8 +2,10 @@
 //!
 //! | message | from, to | when |
 //! |---|---|---|
-//! | Hello | any, any | until the other's Welcome has arrived; at once when a life is heard of that is news |
-//! | Welcome | any, any | answers every acceptable Hello |
+//! | Challenge, Introduction | any, any | the handshake, until the other is admitted |
+//! | Identity | any, any | before a vote, a StartView or a RecoveryResponse, and in response to a ping |
+//! | Hello | any, any | a ping; also starts the handshake of older releases |
+//! | Welcome | any, older release | answers every acceptable Hello |
 //! | Refused | any, any | answers a Hello that cannot be accepted, and says why |
 //! | NeedPrepares | follower, leader | ops are missing, and none arrive |
 //! | Nack | follower, leader | ops are missing, and a later one has arrived |
@@ -34,6 +36,8 @@ mod plausible;
 mod repeated;
 mod voices;
 
+use super::history::Position;
+pub use super::identity::{Identity, Introduction};
 pub use super::info::PeerInfo;
 use super::log_report::LogReport;
 use super::voters::Electorate;
@@ -304,6 +308,15 @@ pub enum PeerMessage {
         /// The estimated time to apply them.
         delay_ns: u64,
     },
+    /// Starts a handshake (D18).
+    Challenge {
+        /// The response echoes it.
+        nonce: u64,
+    },
+    /// Continues a handshake.
+    Introduction(Box<Introduction>),
+    /// Updates the sender's part of the handshake.
+    Identity(Box<Identity>),
 }
 
 /// What a replica held when it left its last normal view.
@@ -331,6 +344,13 @@ pub struct ViewStart {
     pub commit: OpNumber,
 }
 
+impl ViewStart {
+    /// Where the log ended with which the view started.
+    pub(crate) fn position(&self) -> Position {
+        Position { view: self.origin, op: self.length }
+    }
+}
+
 /// Why a replica is turned away.
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Refusal {
@@ -353,6 +373,10 @@ impl Refusal {
     pub const FENCED: Self = Self::Restarted { known: u32::MAX };
     /// The member was removed for good (M9).
     pub const REMOVED: Self = Self::Restarted { known: u32::MAX - 1 };
+    /// The histories of the two members conflict (D17).
+    pub const CONFLICT: Self = Self::Restarted { known: u32::MAX - 2 };
+    /// The previous process of this member had the same incarnation.
+    pub const REPEATED: Self = Self::Restarted { known: u32::MAX - 3 };
     /// An initial voter lacks the backup from which the group starts (D14). No configuration has the hash 0.
     pub(crate) const NOT_RESTORED: Self = Self::ConfigMismatch { theirs: 0, yours: 0 };
 }
@@ -364,6 +388,14 @@ impl fmt::Display for Refusal {
             &Self::NOT_RESTORED => f.write_str(
                 "the group starts from a backup that this replica lacks: restore all initial voters from the same backup",
             ),
+            &Self::CONFLICT => f.write_str(
+                "its group and this replica have conflicting histories, because data directories were restored, recovered or \
+                 bootstrapped separately. This replica may hold acknowledged writes that the group lacks, and has left its log unchanged. \
+                 Back up both sides, and choose. \
+                 To keep the group's history, move this directory aside and start as a replacement with an empty one. To keep this \
+                 replica's history, stop all others, replace them in that way, and recover the group",
+            ),
+            &Self::REPEATED => f.write_str("this process has the same incarnation number as an earlier one: start it again"),
             &Self::FENCED => f.write_str(
                 "the group was recovered without this replica, whose data directory may hold writes that the group gave up. Move the \
                  directory aside and start as a replacement with an empty one",
@@ -373,7 +405,7 @@ impl fmt::Display for Refusal {
                 "the group knows this replica as incarnation {known}, but its data directory has no \
                  record of that, so acknowledged writes may be missing. Start it with its original \
                  directory. If that is permanently lost, start it once as a replacement with an empty one \
-                 (if you just did, retry in a minute). If half or more of the directories are lost, also \
+                 (if you just did, start it again). If half or more of the directories are lost, also \
                  recover the group; with durability memory, build a new group \
                  from a survivor instead"
             ),

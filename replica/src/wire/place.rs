@@ -139,7 +139,25 @@ impl Places {
 
     /// The members that were removed for good.
     pub fn removed(&self) -> ReplicaSet {
-        self.iter().filter(|place| place.former.ends_with(&TOMBSTONE)).map(|place| place.member).collect()
+        self.removed_by(OpNumber(u64::MAX))
+    }
+
+    /// The members that the ops up to `op` have removed.
+    pub(crate) fn removed_by(&self, op: OpNumber) -> ReplicaSet {
+        self.iter()
+            .filter(|place| place.since <= op && place.former.ends_with(&TOMBSTONE))
+            .map(|place| place.member)
+            .collect()
+    }
+
+    /// A recovery has given up the ops after `op`. Their removals are undone. Their addresses stay, until any later op changes them.
+    pub(crate) fn rewind(&mut self, op: OpNumber) {
+        for place in self.0.iter_mut().filter(|place| place.since > op) {
+            place.since = op.next();
+            if place.former.ends_with(&TOMBSTONE) {
+                place.former[FORMER - TOMBSTONE.len()..].fill(0);
+            }
+        }
     }
 
     /// Grows with everything that is learned.

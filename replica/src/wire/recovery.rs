@@ -5,24 +5,44 @@ use electrode::types::{OpNumber, ReplicaId};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::history::Timeline;
+use super::identity::Identity;
 use super::log_report::LogReport;
 
-const BYTES: usize = super::message::CHANGE_VOTE_BYTES;
-
-/// The leader answers `Remove` and `Upgrade` like any membership change. Any member answers the others with a [`Response`].
+/// A member answers a membership change with its status, and any other step with a [`Response`].
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Step {
     Inspect,
-    Fence { members: u32 },
-    AcceptLoss { last_op: OpNumber },
-    Remove { member: ReplicaId, dry_run: bool },
-    Upgrade { dry_run: bool },
+    /// This step and the next belong to an earlier, unsafe `recover`. A member only warns about them.
+    Fence {
+        members: u32,
+    },
+    AcceptLoss {
+        last_op: OpNumber,
+    },
+    Remove {
+        member: ReplicaId,
+        dry_run: bool,
+    },
+    Upgrade {
+        dry_run: bool,
+    },
+    Vote {
+        member: ReplicaId,
+        votes: bool,
+        dry_run: bool,
+    },
+    Move {
+        member: ReplicaId,
+        to: std::net::SocketAddr,
+        dry_run: bool,
+    },
 }
 
 #[derive(Copy, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Request {
     pub nonce: u64,
-    /// The incarnation and last op that the operator saw. With these, a replayed request changes nothing in a later outage.
+    /// The receiver's incarnation and commit number as the operator last saw them, by which it recognises an old request (M10).
     pub seen: (u32, OpNumber),
     pub step: Step,
 }
@@ -47,17 +67,18 @@ pub(crate) struct Response {
 
 pub(crate) trait Datagram: Serialize + DeserializeOwned {
     const TAG: u8;
+    const BYTES: usize = super::message::CHANGE_VOTE_BYTES;
 
-    fn encode(&self) -> [u8; BYTES] {
-        let mut datagram = [0; BYTES];
+    fn encode(&self) -> Vec<u8> {
+        let mut datagram = vec![0; Self::BYTES];
         datagram[0] = Self::TAG;
         bincode::serde::encode_into_slice(self, &mut datagram[1..], bincode::config::legacy())
-            .expect("the fields have fixed sizes, which fit");
+            .expect("the fields are bounded, and fit");
         datagram
     }
 
     fn parse(datagram: &[u8]) -> Option<Self> {
-        let body = datagram.strip_prefix(&[Self::TAG]).filter(|_| datagram.len() == BYTES)?;
+        let body = datagram.strip_prefix(&[Self::TAG]).filter(|_| datagram.len() == Self::BYTES)?;
         let (message, length) = bincode::serde::decode_from_slice(body, bincode::config::legacy()).ok()?;
         body[length..].iter().all(|byte| *byte == 0).then_some(message)
     }
@@ -77,6 +98,43 @@ impl Datagram for Response {
     const TAG: u8 = 17;
 }
 
+/// Asks a member for its [`RecoveryStatus`].
+#[derive(Copy, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct RecoveryRequest {
+    pub nonce: u64,
+    /// The process with this start ID shall first resume in this timeline (D13).
+    pub resume: Option<(u64, Timeline)>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct RecoveryStatus {
+    pub nonce: u64,
+    /// The request came from a member's host.
+    pub authorized: bool,
+    pub is_durable: bool,
+    pub was_rolled_back: bool,
+    /// A member that it does not list has contacted it recently.
+    pub lacks_members: bool,
+    pub commit: OpNumber,
+    /// Cluster time in Unix milliseconds; 0 if the log is empty.
+    pub last_op_time_ms: u64,
+    /// The same for the last op of the log that is known to be committed.
+    pub committed_time_ms: u64,
+    /// The members that its log has removed.
+    pub removed: u32,
+    pub identity: Identity,
+}
+
+impl Datagram for RecoveryRequest {
+    const TAG: u8 = 24;
+    const BYTES: usize = RecoveryStatus::BYTES;
+}
+
+impl Datagram for RecoveryStatus {
+    const TAG: u8 = 25;
+    const BYTES: usize = 672;
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -87,8 +145,8 @@ mod tests {
         let mut datagram = request.encode();
         assert_eq!(Request::parse(&datagram), Some(request));
         assert_eq!(Response::parse(&datagram), None);
-        assert!((0..BYTES).all(|length| Request::parse(&datagram[..length]).is_none()));
-        datagram[BYTES - 1] = 1;
+        assert!((0..Request::BYTES).all(|length| Request::parse(&datagram[..length]).is_none()));
+        datagram[Request::BYTES - 1] = 1;
         assert_eq!(Request::parse(&datagram), None);
     }
 }

@@ -10,15 +10,16 @@ use std::process::Command;
 const SHUTDOWN: libc::c_ulong = 0x8004_587d;
 const NO_LOG_FLUSH: u32 = 2;
 
-fn run(command: &mut Command) {
+pub fn run(command: &mut Command) {
     let output = command.output().unwrap();
     assert!(output.status.success(), "{command:?}: {}", crate::common::stderr(&output));
 }
 
-/// Gives this thread and its children a mount namespace, so that no mount outlives the test.
-pub fn enter_mount_namespace() {
+/// Gives this thread and its children a mount and a network namespace, so that no mount or filter outlives the test.
+pub fn enter_namespaces() {
     // SAFETY: takes a flag only.
-    assert_eq!(unsafe { libc::unshare(libc::CLONE_NEWNS) }, 0);
+    assert_eq!(unsafe { libc::unshare(libc::CLONE_NEWNS | libc::CLONE_NEWNET) }, 0);
+    run(Command::new("ip").args(["link", "set", "lo", "up"]));
     run(Command::new("mount").args(["--make-rprivate", "/"]));
 }
 
@@ -74,12 +75,22 @@ impl Host {
         self.boot();
     }
 
+    /// Mounts the image again, without a reboot. No replica may be running.
+    pub fn mount_again(&self) {
+        run(Command::new("umount").arg(self.disk()));
+        self.mount();
+    }
+
     pub fn remount(&self, option: &str) {
         run(Command::new("mount").args(["-o", &format!("remount,bind,{option}")]).arg(self.disk()));
     }
 
     fn boot(&self) {
         fs::write(self.dir.join("boot_id"), fastrand::u64(..).to_string()).unwrap();
+        self.mount();
+    }
+
+    fn mount(&self) {
         run(Command::new("mount")
             .args(["-o", "loop,noinit_itable"])
             .arg(self.dir.join("image"))

@@ -1,6 +1,7 @@
 //! The table "What is lost when" of docs/durability.md, cell by cell, on real ext4 images.
 
 mod host;
+mod recovery;
 mod site;
 
 use std::fs;
@@ -148,7 +149,7 @@ fn the_operator_can_resume_without_a_member_whose_log_then_stays_unchanged() {
     for mut site in sites(&[Disk]) {
         truncate_one_of_two_copies(&mut site);
         assert!(site.succeed(1, &["recover", "--without-missing", "--dry-run"]).contains("would resume"));
-        assert!(stderr(&site.run(1, &["recover"])).contains("voters {0} do not respond"));
+        assert!(stderr(&site.run(1, &["recover"])).contains("replicas {0} do not respond"));
         assert!(
             site.succeed(1, &["recover", "--without-missing", "--timeout-s", "60"])
                 .contains("Replica 0 is fenced")

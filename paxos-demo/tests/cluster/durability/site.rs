@@ -1,9 +1,10 @@
-//! Three replicas on hosts that can lose power, and the writes that they acknowledged.
+//! Replicas on hosts that can lose power, and the writes that they acknowledged.
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::process::Output;
+use std::process::{Command, Output};
 use std::time::Duration;
 
 use paxos_demo::client::Client;
@@ -13,8 +14,8 @@ use paxos_demo::session::Group;
 use paxos_demo::status::RoleName;
 use tempfile::TempDir;
 
-use super::host::{Host, enter_mount_namespace};
-use crate::common::{PATIENCE, program, signal, stderr, stdout, wait_for};
+use super::host::{Host, enter_namespaces, run};
+use crate::common::{PATIENCE, pause, program, signal, stderr, stdout, wait_for};
 
 pub const ALL: &[usize] = &[0, 1, 2];
 /// The default of `loss_window_ms`.
@@ -30,20 +31,96 @@ pub struct Site {
     keys: u32,
 }
 
+fn address(id: usize) -> SocketAddr {
+    ([127, 0, 0, 1], 7100 + id as u16).into()
+}
+
 impl Site {
     /// A serving group with some keys.
     pub fn new(durability: Durability) -> Self {
-        enter_mount_namespace();
+        Self::with_founders(durability, ALL.len(), false)
+    }
+
+    pub fn with_founders(durability: Durability, founders: usize, encrypts: bool) -> Self {
+        enter_namespaces();
         let dir = tempfile::tempdir().unwrap();
-        let config =
-            ClusterConfig { durability, ..(*electrode_replica::Group::loopback(3).unwrap()).clone() };
+        let mut config =
+            ClusterConfig { durability, ..ClusterConfig::new(1, (0..founders).map(address).collect()) };
+        if encrypts {
+            let [keys, clients] = ["keys.toml", "clients.toml"].map(|name| dir.path().join(name));
+            run(Command::new(program()).args(["key", "new", "--encrypt"]).arg(&keys));
+            run(Command::new(program()).args(["key", "client"]).args([&keys, &clients]));
+            (config.key_file, config.client_key_file) = (Some(keys), Some(clients));
+        }
         config.save(&dir.path().join("cluster.toml")).unwrap();
-        let hosts = ALL.iter().map(|id| Host::new(dir.path().join(format!("host-{id}")))).collect();
+        let hosts = (0..founders).map(|id| Host::new(dir.path().join(format!("host-{id}")))).collect();
         let mut site = Self { replicas: BTreeMap::new(), hosts, dir, config, keys: 0 };
-        site.start(ALL, &["--bootstrap"]);
+        site.start(&Vec::from_iter(0..founders), &["--bootstrap"]);
         site.write(20);
         site.check();
         site
+    }
+
+    pub fn add_voter(&mut self) {
+        let id = self.hosts.len();
+        self.hosts.push(Host::new(self.dir.path().join(format!("host-{id}"))));
+        electrode_replica::Membership::connect(&self.config).unwrap().move_to(id, address(id)).unwrap();
+        self.succeed(0, &["member", "save"]);
+        self.config = ClusterConfig::load(&self.dir.path().join("cluster.toml")).unwrap();
+        self.start(&[id], &["--bootstrap"]);
+        self.succeed(0, &["member", "add", &id.to_string()]);
+    }
+
+    pub fn addresses(&self) -> &[SocketAddr] {
+        &self.config.replicas
+    }
+
+    pub fn pid(&self, id: usize) -> u32 {
+        self.replicas[&id].pid()
+    }
+
+    pub fn leader(&self) -> usize {
+        wait_for("a leader", || {
+            let statuses = self.client(PATIENCE).statuses(Duration::from_millis(200)).unwrap();
+            statuses.iter().position(|status| {
+                status.as_ref().is_some_and(|status| status.replica.role == RoleName::Leader)
+            })
+        })
+    }
+
+    /// Drops the packets between these pairs of replicas, and no others.
+    pub fn cut(&self, pairs: &[(usize, usize)]) {
+        let rule =
+            |(from, to)| format!("udp sport {} udp dport {} drop;", address(from).port(), address(to).port());
+        let rules: String =
+            pairs.iter().flat_map(|&(one, other)| [(one, other), (other, one)]).map(rule).collect();
+        let chain = format!("chain cut {{ type filter hook input priority 0; {rules} }};");
+        run(Command::new("nft")
+            .arg(format!("add table ip site; delete table ip site; table ip site {{ {chain} }}")));
+    }
+
+    /// Waits until a replica has stored that all keys are committed.
+    pub fn await_stored_commit(&self, id: usize) {
+        let history = || fs::read(self.data(id).join("history")).unwrap();
+        for _ in 0..2 {
+            let before = history();
+            self.client(PATIENCE).put(&0_u32.to_le_bytes(), b"kept").unwrap();
+            wait_for("the stored commit number", || (history() != before).then_some(()));
+        }
+    }
+
+    /// Takes a snapshot of a data directory, whether or not its replica is running.
+    pub fn copy(&self, id: usize) {
+        let pid = self.replicas.get(&id).map(ReplicaProcess::pid);
+        pid.into_iter().for_each(pause);
+        run(Command::new("cp").arg("-a").args([self.data(id), self.data(id).with_extension("copy")]));
+        pid.into_iter().for_each(|pid| signal(pid, libc::SIGCONT));
+    }
+
+    pub fn restore(&self, ids: &[usize]) {
+        for data in ids.iter().map(|id| self.data(*id)) {
+            fs::remove_dir_all(&data).and_then(|()| fs::rename(data.with_extension("copy"), &data)).unwrap();
+        }
     }
 
     pub fn data(&self, id: usize) -> PathBuf {
@@ -116,7 +193,7 @@ impl Site {
     }
 
     pub fn client(&self, timeout: Duration) -> Client {
-        Client::open(Group::new(&self.config).with_timeout(timeout)).unwrap()
+        Client::open(Group::with_key_of(&self.config).unwrap().with_timeout(timeout)).unwrap()
     }
 
     pub fn write(&mut self, keys: u32) {

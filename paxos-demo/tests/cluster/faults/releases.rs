@@ -141,7 +141,10 @@ fn upgrade_protocol(site: &mut Site) {
     let count = |site: &Site, version| {
         client(site, &common::program(), &["status"]).matches(&format!("protocol version {version}")).count()
     };
-    assert_eq!(count(site, 1), site.replicas());
+    // A release that has the command starts its groups at version 3.
+    let has_upgrade =
+        Command::new(old_program()).args(["member", "upgrade", "--help"]).output().unwrap().status.success();
+    assert_eq!(count(site, if has_upgrade { 3 } else { 1 }), site.replicas());
     let mut upgrade = Command::new(common::program());
     upgrade.args(["member", "upgrade", "--config"]).arg(site.cluster.config_path());
     upgrade.arg("--netns").arg(site.cluster.fabric().expect("tests on virtual hosts").host(0).netns().path());

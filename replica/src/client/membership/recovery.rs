@@ -3,7 +3,7 @@
 use std::io;
 use std::time::Instant;
 
-use electrode::types::ReplicaId;
+use electrode::types::{ReplicaId, ReplicaSet};
 
 use super::{Membership, PATIENCE, STEP};
 use crate::client::session::random_id;
@@ -12,8 +12,8 @@ use crate::core::identity::{Coordinator, Recovery, RecoveryError};
 
 impl Membership {
     /// Resumes a `process` or `disk` group from its best log, after a majority has lost log entries or whole data directories.
-    /// **Acknowledged writes that no running voter holds are lost.** The members must be running. Returns `None`, and changes nothing,
-    /// if a quorum of voters has intact logs.
+    /// **Acknowledged writes that no running member holds are lost.** The members must be running. Returns `None`, and changes nothing,
+    /// if a quorum of voters has intact logs with every op that is known to be committed.
     ///
     /// With `without_missing`, a quorum of voters is enough. Members that do not respond are [fenced](Recovery::fenced).
     ///
@@ -21,12 +21,22 @@ impl Membership {
     /// Nothing has changed, except after [`RecoveryError::TimedOut`] and [`RecoveryError::Io`]. The call can be repeated.
     #[doc(alias = "disaster recovery")]
     pub fn recover(&mut self, without_missing: bool) -> Result<Option<Recovery>, RecoveryError> {
-        let mut coordinator = Coordinator::new(self.list()?.len(), random_id());
+        let members = self.list()?;
+        let mut coordinator = Coordinator::new(members.len(), random_id());
         let start = Instant::now();
         while !self.group.active().difference(coordinator.responders()).is_empty()
             && start.elapsed() < PATIENCE
         {
             self.exchange(&mut coordinator)?;
+        }
+        let running = self
+            .group
+            .active()
+            .iter()
+            .filter(|id| members.get(id.index()).is_some_and(|member| member.answers));
+        let outdated = running.collect::<ReplicaSet>().difference(coordinator.responders());
+        if !outdated.is_empty() {
+            return Err(RecoveryError::Outdated(outdated));
         }
         let (recovery, start) = (coordinator.plan(without_missing)?, Instant::now());
         while recovery.is_some() && !self.only_tries && !coordinator.is_done() {
@@ -43,9 +53,8 @@ impl Membership {
         let (mut packet, mut buffer) = (Vec::new(), [0; 2048]);
         for (member, address) in (0..).map(ReplicaId).zip(self.group.members()) {
             self.group.encode_payload(&coordinator.request(member), &mut packet);
-            if self.group.active().contains(member) {
-                ignore_transient(self.socket.send_to(&packet, address))?;
-            }
+            // Removed members too, because the best log may lack their removal.
+            ignore_transient(self.socket.send_to(&packet, address))?;
         }
         let end = Instant::now() + STEP;
         while Instant::now() < end {

@@ -314,9 +314,16 @@ impl Group {
     /// The same with its header.
     pub(crate) fn parse_whole<'a>(&self, datagram: &'a [u8]) -> Option<(&'a Header, Packet<'a>)> {
         let (header, payload) = wire::parse(datagram).ok()?;
-        let ours =
-            header.group.get() == self.origin.group && header.config_hash.get() == self.origin.config_hash;
-        if ours { Some((header, Packet::parse(payload).ok()?)) } else { None }
+        if self.is_own(header) { Some((header, Packet::parse(payload).ok()?)) } else { None }
+    }
+
+    /// The member that a datagram of this group names as its sender. Headers are neither encrypted nor verified here.
+    pub(crate) fn claimed_sender(&self, datagram: &[u8]) -> Option<electrode::types::ReplicaId> {
+        wire::parse(datagram).ok().filter(|(header, _)| self.is_own(header))?.0.sender()
+    }
+
+    fn is_own(&self, header: &Header) -> bool {
+        header.group.get() == self.origin.group && header.config_hash.get() == self.origin.config_hash
     }
 
     /// The client reply in a datagram of this group.

@@ -29,6 +29,10 @@ pub enum Finding {
     HasRun,
     /// These members have not reported.
     Missing(ReplicaSet),
+    /// All listed members are empty, but others may not have made contact yet.
+    Listening,
+    /// A member that cluster.toml does not list has made contact.
+    Unlisted(ReplicaId),
 }
 
 #[derive(Debug)]
@@ -39,6 +43,10 @@ pub struct Census {
     /// The members that have never been in a view.
     empty: ReplicaSet,
     group_has_run: bool,
+    /// A group contacts an absent member at least twice within this time.
+    listen_ns: u64,
+    /// The highest unlisted member that has made contact, and when any last did.
+    contact: Option<(ReplicaId, u64)>,
     plants: Plants,
 }
 
@@ -49,6 +57,8 @@ impl Census {
             nonce: (NONCE_MARK << RANDOM_BITS) | (random >> (u64::BITS - RANDOM_BITS)),
             empty: ReplicaSet::EMPTY.with(config.me),
             group_has_run: false,
+            listen_ns: config.hello_max_ns * 5 / 2,
+            contact: None,
             plants: config.plants,
         }
     }
@@ -58,13 +68,27 @@ impl Census {
         self.nonce
     }
 
-    /// `members` is the number of members in cluster.toml.
-    pub fn finding(&self, members: usize) -> Finding {
+    /// A datagram of this group names a member as its sender. It need not be authentic, because it only delays a bootstrap.
+    pub fn on_contact(&mut self, now: u64, sender: ReplicaId, members: usize) {
+        if sender.index() >= members && !self.plants.has(Plant::O5) {
+            self.contact = Some((self.contact.map_or(sender, |(earlier, _)| earlier.max(sender)), now));
+        }
+    }
+
+    /// `now` counts nanoseconds from the start of the census, and `members` is the number of members in cluster.toml.
+    pub fn finding(&self, now: u64, members: usize) -> Finding {
         let missing = ReplicaSet::all(members).difference(self.empty);
         if self.group_has_run {
             Finding::HasRun
+        } else if let Some((sender, at)) = self.contact
+            && sender.index() >= members
+            && now < at + self.listen_ns
+        {
+            Finding::Unlisted(sender)
         } else if !(missing.is_empty() || self.plants.has(Plant::R2) && 2 * self.empty.len() > members) {
             Finding::Missing(missing)
+        } else if now < self.listen_ns {
+            Finding::Listening
         } else {
             Finding::IsNew
         }
@@ -124,7 +148,7 @@ mod tests {
                 for peer in reachable.iter() {
                     report(&mut census, nonce, peer.0, if survivors.contains(peer) { state } else { EMPTY });
                 }
-                let finding = census.finding(MEMBERS);
+                let finding = census.finding(u64::MAX, MEMBERS);
                 assert_eq!(finding == Finding::HasRun, !survivors.intersection(reachable).is_empty());
                 assert!(!matches!(finding, Finding::Missing(_)) || reachable.len() < 3);
                 is_violated |= finding == Finding::IsNew && !survivors.is_empty();
@@ -146,8 +170,8 @@ mod tests {
         for (nonce, id) in [(nonce, 1), (nonce, 2), (nonce, 2), (nonce, 200), (!nonce, 3)] {
             report(&mut census, nonce, id, EMPTY);
         }
-        assert_eq!(census.finding(MEMBERS), Finding::Missing(ReplicaSet::from_mask(0b1000)));
+        assert_eq!(census.finding(u64::MAX, MEMBERS), Finding::Missing(ReplicaSet::from_mask(0b1000)));
         report(&mut census, nonce, 3, EMPTY);
-        assert_eq!(census.finding(MEMBERS), Finding::IsNew);
+        assert_eq!(census.finding(u64::MAX, MEMBERS), Finding::IsNew);
     }
 }

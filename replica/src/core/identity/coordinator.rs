@@ -1,15 +1,18 @@
 //! The operator's side of resuming a group that lacks a quorum of intact logs (D13), without I/O.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::io;
 use std::time::{Duration, SystemTime};
 
-use electrode::types::{OpNumber, ReplicaId, ReplicaSet};
+use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
 
-use crate::core::{LogReport, Survey};
-use crate::wire::recovery::{Datagram, Request, Response, Step};
-
-type Responses = BTreeMap<ReplicaId, Response>;
+use super::FORGOTTEN_VIEWS;
+use crate::core::{LogReport, LogState};
+use crate::wire::compat::RECONFIGURABLE;
+use crate::wire::history::Timeline;
+use crate::wire::identity::{Identity, Phase};
+use crate::wire::recovery::{Datagram, RecoveryRequest, RecoveryStatus};
 
 /// What [`Membership::recover`](crate::Membership::recover) did, or in a dry run would do.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -17,13 +20,16 @@ type Responses = BTreeMap<ReplicaId, Response>;
 pub struct Recovery {
     /// Each member's log before the recovery, by index. `None`: the member did not respond.
     pub logs: Vec<Option<LogReport>>,
-    /// The voter with the best log.
+    /// The member with the best log.
     pub source: ReplicaId,
     /// The group keeps everything up to this op. Later writes are lost, even if they were acknowledged.
     pub last_op: OpNumber,
     /// When the leader ordered that op. `None`: every log is empty.
     pub last_op_time: Option<SystemTime>,
-    /// Members whose data directories the group refuses from now on. Each can return as a replacement.
+    /// The group keeps the writes that were acknowledged before this time, except those of a conflicting history. It can be earlier than
+    /// [`Self::last_op_time`], because a lost directory may have held other ops in place of the log's last ones. `None`: there is no such time.
+    pub complete_until: Option<SystemTime>,
+    /// Members whose data directories the group refuses from now on. Their logs stay unchanged. Each can return as a replacement.
     pub fenced: ReplicaSet,
 }
 
@@ -32,24 +38,37 @@ pub struct Recovery {
 #[non_exhaustive]
 pub enum RecoveryError {
     /// No member responded.
-    #[error(
-        "no replica responds: start the replicas with their data directories first (version 0.1.2 or later)"
-    )]
+    #[error("no replica responds: start the replicas with their data directories first")]
     Unreachable,
+    /// These members run a release whose recovery can lose data.
+    #[error("replicas {0:?} run an older release: restart them with this one, and repeat the recovery")]
+    Outdated(ReplicaSet),
+    /// This member does not know all members, so it might not find the best log.
+    #[error(
+        "replica {0} is being contacted by members that it does not list: give it an up-to-date cluster.toml, reload it, and repeat the recovery"
+    )]
+    UnlistedMembers(ReplicaId),
+    /// No responding member holds an op. Members that cluster.toml does not list may.
+    #[error(
+        "the logs of all responding replicas are empty: check their volumes, and that cluster.toml lists every member"
+    )]
+    AllEmpty,
     /// The caller is not on a member's host.
     #[error("a group can be recovered only from the host of one of its members")]
     Unauthorized,
     /// The group keeps no log.
     #[error("durability memory keeps no log to recover from")]
     NoLog,
-    /// These voters did not respond, and the others are a quorum.
-    #[error("voters {0:?} do not respond, and may hold writes that the others lack")]
+    /// These members did not respond, and the others are a quorum. After the loss of a directory, any member may be a voter.
+    #[error("replicas {0:?} do not respond, and may hold writes that the others lack")]
     Missing(ReplicaSet),
     /// These voters did not respond, and the others do not form a quorum.
     #[error("voters {0:?} do not respond, and the others do not form a quorum")]
     NoQuorum(ReplicaSet),
-    /// This voter has applied ops that the best log lacks.
-    #[error("replica {0} has applied ops that the best log lacks, so the logs cannot be reconciled")]
+    /// This voter has ops that the best log lacks, and the others do not form a quorum.
+    #[error(
+        "replica {0} has a history that conflicts with the best log, and the others do not form a quorum"
+    )]
     Conflict(ReplicaId),
     /// The group did not resume in time. It may still do so.
     #[error(
@@ -63,38 +82,33 @@ pub enum RecoveryError {
 
 /// The caller keeps exchanging requests and responses with all members, before and after [`Self::plan`].
 pub struct Coordinator {
+    /// Also the ID of the new timeline.
     nonce: u64,
     members: usize,
-    latest: Responses,
-    plan: Option<(Recovery, Responses)>,
+    latest: BTreeMap<ReplicaId, RecoveryStatus>,
+    timeline: Timeline,
+    /// The start IDs of the processes that the plan rests on.
+    participants: BTreeMap<ReplicaId, u64>,
 }
 
 impl Coordinator {
     pub fn new(members: usize, random: u64) -> Self {
-        Self { nonce: random, members, latest: Responses::new(), plan: None }
+        let (latest, timeline, participants) = Default::default();
+        Self { nonce: random, members, latest, timeline, participants }
     }
 
     pub fn request(&self, member: ReplicaId) -> Vec<u8> {
-        let mut request = Request::new(self.nonce, Step::Inspect);
-        if let Some((recovery, seen)) = &self.plan
-            && let Some(own) = seen.get(&member)
-        {
-            let members = recovery.fenced.mask();
-            request.seen = (own.incarnation, own.log.map_or(OpNumber(0), |log| log.last_op));
-            // Every member knows the fence before any member resumes.
-            request.step = match seen.keys().all(|member| self.latest[member].fenced & members == members) {
-                true => Step::AcceptLoss { last_op: recovery.last_op },
-                false => Step::Fence { members },
-            };
-        }
-        request.encode().into()
+        let resume = self.participants.get(&member).map(|start_id| (*start_id, self.timeline));
+        RecoveryRequest { nonce: self.nonce, resume }.encode()
     }
 
     pub fn on_response(&mut self, payload: &[u8]) {
-        let is_valid =
-            |response: &Response| response.nonce == self.nonce && response.member.index() < self.members;
-        if let Some(response) = Response::parse(payload).filter(is_valid) {
-            self.latest.insert(response.member, response);
+        if let Some(status) = RecoveryStatus::parse(payload)
+            && status.nonce == self.nonce
+            && status.identity.member.index() < self.members
+            && status.identity.is_plausible(View(u64::MAX / 2))
+        {
+            self.latest.insert(status.identity.member, status);
         }
     }
 
@@ -102,118 +116,131 @@ impl Coordinator {
         self.latest.keys().copied().collect()
     }
 
-    pub fn plan(&mut self, without_missing: bool) -> Result<Option<Recovery>, RecoveryError> {
-        let Some(recovery) = plan(&self.latest, self.members, without_missing)? else { return Ok(None) };
-        let mut seen = self.latest.clone();
-        seen.retain(|member, _| !recovery.fenced.contains(*member));
-        self.plan = Some((recovery.clone(), seen));
-        Ok(Some(recovery))
-    }
-
+    /// Whether the planned recovery is complete.
     pub fn is_done(&self) -> bool {
-        self.plan.as_ref().is_some_and(|(recovery, seen)| {
-            seen.keys()
-                .map(|member| &self.latest[member])
-                .all(|now| now.has_quorum && now.commit > recovery.last_op)
-        })
-    }
-}
-
-/// Chooses the log to resume from and the members to fence. `None`: the group needs no recovery.
-fn plan(
-    responses: &Responses,
-    members: usize,
-    without_missing: bool,
-) -> Result<Option<Recovery>, RecoveryError> {
-    if responses.is_empty() {
-        return Err(RecoveryError::Unreachable);
-    }
-    if responses.values().any(|response| !response.authorized) {
-        return Err(RecoveryError::Unauthorized);
-    }
-    let mut survey = Survey::default();
-    for (member, response) in responses {
-        survey.add(*member, response.log.ok_or(RecoveryError::NoLog)?);
-    }
-    if survey.is_quorum(survey.intact()) {
-        return Ok(None);
-    }
-    let (voters, reported) = (survey.voters(), survey.reported());
-    let missing = voters.difference(reported);
-    let best = survey.best(voters).filter(|_| survey.is_quorum(reported));
-    let (source, LogReport { last_op, .. }) = best.ok_or(RecoveryError::NoQuorum(missing))?;
-    if !missing.is_empty() && !without_missing {
-        return Err(RecoveryError::Missing(missing));
-    }
-    let ahead: ReplicaSet = reported.iter().filter(|member| responses[member].commit > last_op).collect();
-    if let Some(voter) = ahead.intersection(voters).iter().next() {
-        return Err(RecoveryError::Conflict(voter));
-    }
-    let (all, time_ms) = (ReplicaSet::all(members), responses[&source].last_op_time_ms);
-    Ok(Some(Recovery {
-        logs: all.iter().map(|member| responses.get(&member)?.log).collect(),
-        source,
-        last_op,
-        last_op_time: (time_ms > 0).then(|| SystemTime::UNIX_EPOCH + Duration::from_millis(time_ms)),
-        fenced: all
-            .difference(reported)
-            .difference(ReplicaSet::from_mask(responses[&source].removed))
-            .iter()
-            .chain(missing.iter())
-            .chain(ahead.iter())
-            .collect(),
-    }))
-}
-
-#[cfg(test)]
-mod tests {
-    use electrode::types::View;
-
-    use super::*;
-    use crate::core::{Electorate, LogState};
-
-    /// Responses of a group of three voters and a learner: ID, state, last op and commit.
-    fn responses(logs: &[(u8, LogState, u64, u64)]) -> Responses {
-        let response = |&(member, state, last_op, commit): &(u8, LogState, u64, u64)| Response {
-            nonce: 0,
-            member: ReplicaId(member),
-            incarnation: 1,
-            authorized: true,
-            has_quorum: false,
-            log: Some(LogReport {
-                state,
-                view: View(1),
-                last_op: OpNumber(last_op),
-                voters: Electorate::founders(3),
-            }),
-            commit: OpNumber(commit),
-            last_op_time_ms: 0,
-            fenced: 0,
-            removed: 0,
-            protocol_version: 3,
-        };
-        logs.iter().map(response).map(|response| (response.member, response)).collect()
+        let mut participants = self.participants.keys().map(|member| &self.latest[member].identity);
+        participants.all(|identity| identity.timeline == self.timeline && identity.phase == Phase::Serving)
     }
 
-    #[test]
-    fn a_learner_is_fenced_if_it_is_absent_or_applied_a_lost_op() {
-        let voters =
-            [(0, 5), (1, 9), (2, 7)].map(|(member, last_op)| (member, LogState::Incomplete, last_op, 0));
-        for (commit, fenced) in [(Some(9), 0), (Some(10), 0b1000), (None, 0b1000)] {
-            let learner = commit.map(|commit| (3, LogState::Intact, 12, commit));
-            let logs: Vec<_> = voters.into_iter().chain(learner).collect();
-            let recovery = plan(&responses(&logs), 4, false).unwrap().unwrap();
-            assert_eq!((recovery.source.0, recovery.last_op.0, recovery.fenced.mask()), (1, 9, fenced));
+    /// Chooses the log to resume from and the members to fence. `None`: the group needs no recovery.
+    pub fn plan(&mut self, without_missing: bool) -> Result<Option<Recovery>, RecoveryError> {
+        let statuses = || self.latest.values();
+        if statuses().any(|status| !status.authorized) {
+            return Err(RecoveryError::Unauthorized);
         }
-    }
+        if statuses().any(|status| !status.is_durable) {
+            return Err(RecoveryError::NoLog);
+        }
+        let mut kept = one_history(statuses().collect());
+        let best = kept.iter().max_by_key(|status| {
+            let Identity { log, member, .. } = status.identity;
+            (log.position(), log.voters.has(member), member)
+        });
+        let source = *best.ok_or(RecoveryError::Unreachable)?;
+        let LogReport { last_op, voters, .. } = source.identity.log;
+        let parent = kept[0].identity.committed_timeline();
+        let members =
+            ReplicaSet::all(self.members).iter().chain(voters.voters().iter()).collect::<ReplicaSet>();
+        let members = members.difference(ReplicaSet::from_mask(source.removed));
+        kept.retain(|status| status.commit <= last_op && members.contains(status.identity.member));
+        if can_elect(&kept) {
+            return Ok(None);
+        }
 
-    #[test]
-    fn recovery_needs_a_quorum_and_the_host_of_a_member() {
-        let mut one = responses(&[(0, LogState::Intact, 5, 5)]);
-        assert!(
-            matches!(plan(&one, 3, true), Err(RecoveryError::NoQuorum(missing)) if missing.mask() == 0b110)
-        );
-        one.values_mut().for_each(|response| response.authorized = false);
-        assert!(matches!(plan(&one, 3, true), Err(RecoveryError::Unauthorized)));
+        if let Some(status) = kept.iter().find(|status| status.lacks_members) {
+            return Err(RecoveryError::UnlistedMembers(status.identity.member));
+        }
+        let participants: ReplicaSet = kept.iter().map(|status| status.identity.member).collect();
+        let (fenced, absent) = (members.difference(participants), members.difference(self.responders()));
+        if !voters.is_quorum(self.responders()) {
+            return Err(RecoveryError::NoQuorum(absent.intersection(voters.voters())));
+        }
+        let conflicting = fenced.difference(absent).intersection(voters.voters());
+        if let Some(voter) = conflicting.iter().next().filter(|_| !voters.is_quorum(participants)) {
+            return Err(RecoveryError::Conflict(voter));
+        }
+        // The promotion of an absent learner may have been lost with a directory.
+        let knows_voters = !kept.iter().any(|status| status.was_rolled_back || status.identity.is_blank());
+        let missing = if knows_voters { absent.intersection(voters.voters()) } else { absent };
+        if !missing.is_empty() && !without_missing {
+            return Err(RecoveryError::Missing(missing));
+        }
+        if last_op == OpNumber(0) && !without_missing {
+            return Err(RecoveryError::AllEmpty);
+        }
+
+        let view = statuses()
+            .map(|status| status.identity.view.max(status.identity.timeline.view))
+            .fold(RECONFIGURABLE, View::max);
+        self.timeline = Timeline {
+            id: self.nonce,
+            number: 1 + statuses().map(|status| status.identity.timeline.number).fold(0, u32::max),
+            parent,
+            // From `RECONFIGURABLE` on, a learner's log counts in an election (M4).
+            view: View(view.0 + FORGOTTEN_VIEWS),
+            start: source.identity.log.position(),
+            fenced: fenced.mask(),
+            cluster_id: kept.iter().map(|status| status.identity.cluster_id).find(|id| *id != 0).unwrap_or(0),
+        };
+        self.participants =
+            kept.iter().map(|status| (status.identity.member, status.identity.start_id)).collect();
+        let time = |ms| (ms > 0).then(|| SystemTime::UNIX_EPOCH + Duration::from_millis(ms));
+        let has_all_logs = knows_voters && fenced.intersection(voters.voters()).is_empty();
+        Ok(Some(Recovery {
+            logs: ReplicaSet::all(self.members)
+                .iter()
+                .map(|member| Some(self.latest.get(&member)?.identity.log))
+                .collect(),
+            source: source.identity.member,
+            last_op,
+            last_op_time: time(source.last_op_time_ms),
+            complete_until: time(if has_all_logs {
+                source.last_op_time_ms
+            } else {
+                source.committed_time_ms
+            }),
+            fenced,
+        }))
     }
+}
+
+/// Puts the member first that holds the latest commit, and drops those whose logs belong to another history.
+fn one_history(mut statuses: Vec<&RecoveryStatus>) -> Vec<&RecoveryStatus> {
+    statuses.sort_by_key(|RecoveryStatus { identity, .. }| {
+        let log = identity.log.position();
+        let timeline =
+            (identity.committed_timeline() == identity.timeline.id).then_some(identity.timeline.number);
+        Reverse((log.op > OpNumber(0), timeline.unwrap_or(0), identity.history.committed.min(log), log))
+    });
+    let Some(first) = statuses.first().map(|status| &status.identity) else { return statuses };
+    let mut history = first.history.clone();
+    statuses.retain(|RecoveryStatus { identity, .. }| {
+        let is_compatible = identity.is_on(first.committed_timeline())
+            && !identity.is_foreign_to(first.cluster_id)
+            && !identity.history.conflicts_with(&history);
+        if is_compatible {
+            history.merge(&identity.history);
+        }
+        is_compatible || identity.member == first.member || identity.log.last_op == OpNumber(0)
+    });
+    statuses
+}
+
+/// Whether the intact members of the newest timeline are a quorum, and hold every op that is known to be committed.
+fn can_elect(statuses: &[&RecoveryStatus]) -> bool {
+    let all = statuses.iter().map(|status| &status.identity);
+    let Some(newest) =
+        all.clone().max_by_key(|identity| (identity.timeline.number, identity.history.committed))
+    else {
+        return false;
+    };
+    let voting = all.filter(|Identity { timeline, log, member, view, .. }| {
+        *timeline == newest.timeline
+            && log.state == LogState::Intact
+            && (log.voters.has(*member) || *view >= RECONFIGURABLE)
+    });
+    voting.clone().map(|identity| identity.log).max_by_key(LogReport::position).is_some_and(|best| {
+        best.position().covers(newest.history.committed)
+            && best.voters.is_quorum(voting.map(|identity| identity.member).collect())
+    })
 }

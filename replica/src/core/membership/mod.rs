@@ -5,6 +5,7 @@
 //! Before the leader relies on a member, that member must acknowledge a probe: the next op, or a barrier if no client writes.
 //! Heartbeats and earlier acks prove too little, because a member that is recovering or whose disk has stalled still responds.
 
+mod requests;
 mod status;
 
 use std::collections::BTreeMap;
@@ -38,6 +39,7 @@ pub struct Membership {
     /// The last address change that this replica ordered.
     last_move: (View, OpNumber),
     gossip_at: u64,
+    pub requests: requests::Requests,
 }
 
 impl Membership {

@@ -193,7 +193,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     pub(in crate::core) fn on_stable(&mut self, op: OpNumber) {
-        self.handshake.on_stable(op);
+        self.peers.on_stable(&mut self.state, op);
         self.follower.stable = self.follower.stable.max(op);
         self.state.compact(self.follower.stable, 0);
     }

@@ -103,9 +103,9 @@ impl<M: StateMachine> Replica<M> {
         if state.is_leader() {
             (leader.start, leader.catching_up_at) = (start, ctx.now + sync_ns);
             leader.check_quorum = CheckQuorum::new(ctx.now + sync_ns, ctx.config.step_down_ns);
-            ctx.broadcast(&PeerMessage::StartView { view: state.view(), start: leader.view_start(state) });
+            self.peers.others().iter().for_each(|to| self.send_start_view(to));
             // The inherited ops commit with this one, by acks of the new view (L10).
-            self.pipeline.push_barrier(ctx);
+            self.pipeline.push_barrier(&mut self.ctx);
         }
     }
 
@@ -366,7 +366,7 @@ impl<M: StateMachine> Replica<M> {
             .fold(self.state.last_applied_batch(), OpNumber::min);
         if stable > self.leader.stable {
             self.leader.stable = stable;
-            self.handshake.on_stable(stable);
+            self.peers.on_stable(&mut self.state, stable);
             self.ctx.broadcast(&PeerMessage::Stable { view: self.state.view(), op: stable });
         }
         self.compact_log(stable.min(self.donor.unneeded_upto()));

@@ -104,8 +104,13 @@ impl Peers {
 
     /// Sends the info in a form that protocol `version` understands.
     pub(super) fn send_info_as(&self, ctx: &mut Context, state: &State, to: ReplicaId, version: Version) {
+        let info = self.own_info(ctx, state);
+        compat::info_messages(info, version.max(state.version())).for_each(|message| ctx.send(to, message));
+    }
+
+    pub fn own_info(&self, ctx: &Context, state: &State) -> PeerInfo {
         let own = &self[self.me];
-        let info = PeerInfo {
+        PeerInfo {
             supported: Version::LATEST,
             active: state.version(),
             is_new: self.is_new(state),
@@ -114,8 +119,7 @@ impl Peers {
             lease_grant_ns: ctx.config.announced_grant_ns(),
             accepts_gso: ctx.config.takes_trains,
             voters: Some((state.committed_voters(), self.records.len() as u8)),
-        };
-        compat::info_messages(info, version.max(state.version())).for_each(|message| ctx.send(to, message));
+        }
     }
 
     pub fn broadcast_info(&self, ctx: &mut Context, state: &State) {
@@ -147,7 +151,11 @@ impl Peers {
             host.state_bytes = Some(state_bytes);
         }
         host.payload_bytes = info.payload_bytes.map(|bytes| bytes as usize).or(host.payload_bytes);
-        if let Some((voters, _)) = info.voters.filter(|_| !self[from].is_foreign(state, incarnation)) {
+        // A member that is not admitted may belong to another history.
+        let is_trusted = ctx.start_id == 0 || self[from].incarnation() == Some(incarnation);
+        if let Some((voters, _)) =
+            info.voters.filter(|_| is_trusted && !self[from].is_foreign(state, incarnation))
+        {
             state.report_voters(voters);
         }
         if state.is_leader()

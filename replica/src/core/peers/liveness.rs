@@ -64,10 +64,11 @@ impl Peers {
             return;
         }
         self.check_liveness_at = now + timeout / 8;
+        let has_met_all = self.unmet_founders(ctx).is_empty();
         for member in self.others().iter() {
             // Learners talk only to the leader.
             let is_expected = match state.role() {
-                Role::Forming => state.may_be_voter(member) && !self[member].is_admitted(),
+                Role::Forming => state.may_be_voter(member) && (has_met_all || !self[member].is_admitted()),
                 Role::Leader => true,
                 Role::Follower => member == state.leader(),
                 Role::ViewChange => state.may_be_voter(member),

@@ -1,10 +1,11 @@
 //! One record per member, including this replica.
 //!
-//! A record's parts have three lifetimes. Identity and liveness last as long as this replica runs. An [`Incarnation`] lasts until the
+//! A record's parts have three lifetimes. Admission and liveness last as long as this replica runs. An [`Incarnation`] lasts until the
 //! member restarts. [`Activity`] lasts until either that or this replica's next role change.
 
 mod handshake;
 mod info;
+mod legacy;
 mod liveness;
 mod progress;
 
@@ -16,15 +17,17 @@ use super::action::Action;
 use super::context::{Context, NEVER};
 use super::news::News;
 use super::state::State;
+use crate::wire::identity::KnownStart;
 use crate::wire::peer::{ViewStart, Vote};
 use crate::wire::voters::Electorate;
-pub use handshake::{Greeting, Handshake};
+pub use handshake::Handshake;
 pub use info::UNBOUNDED;
+pub use legacy::Greeting;
 pub use progress::{Missing, Progress, resend};
 
 #[derive(Clone, Debug)]
 pub struct Peer {
-    identity: handshake::Identity,
+    identity: handshake::Admission,
     liveness: liveness::Liveness,
     is_removed: bool,
     /// The incarnation that passed the handshake. Its number is 0 if none has.
@@ -38,7 +41,12 @@ pub struct Peer {
 #[derive(Clone, Debug, Default)]
 struct Incarnation {
     number: u32,
-    queries: handshake::Queries,
+    start_id: u64,
+    /// Its storage ID and start, until they are stored.
+    provisional: Option<(u32, KnownStart)>,
+    /// Its view when its history was last compared.
+    checked_view: Option<View>,
+    queries: legacy::Queries,
     capabilities: info::Capabilities,
     host: info::Host,
     /// When it last reported a backlog, and how long that would take to apply.
@@ -76,7 +84,7 @@ impl Activity {
 impl Peer {
     fn new(ctx: &Context, index: usize) -> Self {
         let mut peer = Self {
-            identity: handshake::Identity::new(ctx.config.met.get(index).copied().unwrap_or(0)),
+            identity: handshake::Admission::new(ctx.config.met.get(index).copied().unwrap_or(0)),
             liveness: liveness::Liveness::new(ctx.now),
             is_removed: ctx.removed.iter().any(|member| member.index() == index),
             admitted: Incarnation::default(),
@@ -166,6 +174,9 @@ impl Peers {
     /// incarnation counts until the next handshake.
     fn set_incarnation(&mut self, ctx: &mut Context, state: &State, member: ReplicaId, incarnation: u32) {
         let peer = &mut self[member];
+        peer.renew_challenge();
+        ctx.admitted =
+            if incarnation == 0 { ctx.admitted.without(member) } else { ctx.admitted.with(member) };
         let next = std::mem::take(peer.reports(incarnation));
         peer.candidate = std::mem::replace(&mut peer.admitted, next);
         let activity = Activity::new(ctx, peer.activity.heard_at, state.last_op());
@@ -215,6 +226,7 @@ impl Peers {
     /// Call when the role has changed. A new leader gives every peer a full timeout to respond.
     pub fn reset_activity(&mut self, ctx: &Context, state: &State) {
         for (index, peer) in self.records.iter_mut().enumerate() {
+            peer.identity.held = peer.identity.held.max(peer.activity.progress.acked().min(state.commit()));
             peer.activity = Activity::new(ctx, ctx.now, state.last_op());
             if state.is_leader() && peer.is_admitted() && index != self.me.index() {
                 peer.activity.progress.start(ctx, state.last_op());

@@ -14,6 +14,7 @@ mod formation;
 mod founding;
 mod handover;
 mod hostile;
+mod identity;
 mod jobs;
 mod large;
 mod leader;

@@ -4,6 +4,8 @@ use fastrand::Rng;
 
 use super::*;
 use crate::core::LogState::{Incomplete, Intact, Uncertain};
+use crate::core::identity::{Coordinator, Entropy};
+use crate::wire::recovery::{Datagram, RecoveryRequest};
 
 /// Restarted replicas on a lossy network, without a fast path: the tests end when a view has started.
 struct Group {
@@ -22,6 +24,7 @@ impl Group {
         let start = |(me, &(state, ops)): (u8, &(LogState, u64))| {
             let mut past = Past::default();
             past.degrade_log(state);
+            past.starts.begin(Entropy { unix_ms: 0, random: u64::from(life(me)) << 16 });
             let met = (0..members as u8).map(life).collect();
             let config = ReplicaConfig { past, met, durable: true, ..config(me, members) };
             let entry = |at| LogEntry {
@@ -72,6 +75,19 @@ impl Group {
         }
     }
 
+    fn exchange(&mut self, coordinator: &mut Coordinator, member: usize) {
+        let request = RecoveryRequest::parse(&coordinator.request(id(member as u8))).unwrap();
+        coordinator.on_response(&self.replicas[member].on_recovery_request(request, true).encode());
+    }
+
+    fn survey(&mut self) -> Coordinator {
+        let mut coordinator = Coordinator::new(self.replicas.len(), 7);
+        for member in ReplicaSet::all(self.replicas.len()).difference(self.down).iter() {
+            self.exchange(&mut coordinator, member.index());
+        }
+        coordinator
+    }
+
     fn run(&mut self, ms: u64) -> Option<u64> {
         let end = self.now + ms * MS;
         while self.started_with.is_none() && self.now < end {
@@ -102,8 +118,10 @@ fn the_group_resumes_from_the_best_log_in_whatever_order_members_accept() {
         let mut group = Group::new(&logs, seed);
         if needs_operator {
             assert_eq!(group.run(3000), None, "seed {seed}");
+            let mut coordinator = group.survey();
+            coordinator.plan(best == 0).unwrap().unwrap();
             for member in 0..members {
-                group.replicas[member].accept_loss(op(best));
+                group.exchange(&mut coordinator, member);
                 group.run(rng.u64(..600));
             }
         }
@@ -127,10 +145,12 @@ fn the_group_waits_for_the_member_that_may_hold_the_tail() {
 fn a_fenced_member_stops_with_its_log_unchanged() {
     let mut group = Group::new(&[(Intact, 5), (Incomplete, 3), (Intact, 1)], 0);
     group.down = ReplicaSet::EMPTY.with(id(0));
-    for replica in &mut group.replicas[1..] {
-        replica.fence(group.down);
-        replica.accept_loss(op(3));
-    }
+    let mut coordinator = group.survey();
+    assert!(
+        matches!(coordinator.plan(false), Err(crate::RecoveryError::Missing(missing)) if missing == group.down)
+    );
+    assert_eq!(coordinator.plan(true).unwrap().unwrap().fenced, group.down);
+    (1..3).for_each(|member| group.exchange(&mut coordinator, member));
     assert_eq!(group.run(60_000), Some(3));
     group.down = ReplicaSet::EMPTY;
     (0..300).for_each(|_| group.step());
@@ -138,4 +158,32 @@ fn a_fenced_member_stops_with_its_log_unchanged() {
         |event: &Action| matches!(event, Action::Fatal(Fatal::TurnedAway { reason: Refusal::FENCED, .. }));
     assert!(group.events.iter().any(is_fenced), "{:?}", group.events);
     assert_eq!((group.replicas[0].role(), group.replicas[0].log().last_op()), (RoleName::Stopped, op(5)));
+}
+
+#[test]
+fn recovery_needs_a_quorum_and_the_host_of_a_member() {
+    let mut group = Group::new(&[(Incomplete, 5); 3], 0);
+    group.down = ReplicaSet::from_mask(0b110);
+    assert!(
+        matches!(group.survey().plan(true), Err(crate::RecoveryError::NoQuorum(missing)) if missing == group.down)
+    );
+
+    group.down = ReplicaSet::EMPTY;
+    let mut coordinator = group.survey();
+    coordinator.plan(false).unwrap();
+    let status = group.replicas[0]
+        .on_recovery_request(RecoveryRequest::parse(&coordinator.request(id(0))).unwrap(), false);
+    assert!(status.identity.timeline.is_first());
+    coordinator.on_response(&status.encode());
+    assert!(matches!(coordinator.plan(true), Err(crate::RecoveryError::Unauthorized)));
+}
+
+/// The copies of an older release's directories do not say what is committed.
+#[test]
+fn restarted_members_that_have_met_start_from_their_best_log() {
+    for seed in 0..30 {
+        let mut logs = [(Intact, 2); 3];
+        logs[seed % 3].1 = 5;
+        assert_eq!(Group::new(&logs, seed as u64).run(60_000), Some(5), "seed {seed}");
+    }
 }

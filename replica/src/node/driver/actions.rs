@@ -110,6 +110,8 @@ impl<M: StateMachine> Driver<M> {
                 }
                 Action::LogAppend(entry) => self.storage.enqueue(&entry)?,
                 Action::InstallLog { view, keep, snapshot, entries } => {
+                    // A log must not be found without the record of how its view started (D17).
+                    self.save_history(true);
                     self.storage.install(view, keep, snapshot, &entries)?;
                 }
                 Action::StoreSnapshot { op, bytes } => self.storage.snapshot(op, bytes)?,

@@ -103,7 +103,9 @@ impl Events {
     pub fn news(&mut self, news: News) {
         let text = match news {
             News::AwaitsLogs { .. } => self.with_hint(Remedy::RecoverWithoutMissing, news),
-            News::AwaitsOperator { .. } => self.with_hint(Remedy::Recover, news),
+            News::AwaitsOperator { .. } | News::AwaitsCommitted { .. } | News::Conflict { .. } => {
+                self.with_hint(Remedy::Recover, news)
+            }
             _ => news.to_string(),
         };
         self.emit(news.about(), if news.is_warning() { Notice::Warning(&text) } else { Notice::News(&text) });

@@ -90,10 +90,15 @@ impl Inbox {
                         replica.on_peer_message(now, sender, incarnation, message);
                     }
                     (Some(sender), Ok(message)) => replica.on_old_message(now, sender, incarnation, message),
-                    (None, Ok(PeerMessage::Places { sum }))
-                        if sum > replica.places().sum() && !replica.has_quorum() =>
-                    {
-                        self.events.advise(About::default(), Remedy::UpdateConfig, MOVED_AWAY);
+                    (None, Ok(message)) => {
+                        if fresh && message.is_plausible(replica.view()) {
+                            replica.on_unlisted_message(now, &message);
+                        }
+                        if matches!(message, PeerMessage::Places { sum } if sum > replica.places().sum())
+                            && !replica.has_quorum()
+                        {
+                            self.events.advise(About::default(), Remedy::UpdateConfig, MOVED_AWAY);
+                        }
                     }
                     _ => {}
                 },
@@ -115,9 +120,10 @@ impl Inbox {
                 Ok(Packet::StatusRequest { .. } | Packet::ChangeVote(_) | Packet::ChangePlace(_)) => {}
                 Err(_) if replica.on_conditional(now, from, payload) => {}
                 Err(_) if self.wishes.len() < STATUS_MAX => {
-                    self.wishes.extend(
-                        recovery::Request::parse(payload).map(|request| (from, Wish::Recovery(request))),
-                    );
+                    let wish = recovery::Request::parse(payload)
+                        .map(Wish::Step)
+                        .or_else(|| recovery::RecoveryRequest::parse(payload).map(Wish::Recovery));
+                    self.wishes.extend(wish.map(|wish| (from, wish)));
                 }
                 // Replies are for clients; what is malformed was counted by nobody's wish.
                 Ok(

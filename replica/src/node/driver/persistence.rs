@@ -6,7 +6,10 @@ use super::inbox::Inbox;
 use super::{Driver, DriverError};
 use crate::core::{About, Action, Replica};
 use crate::machine::StateMachine;
-use crate::storage::{KernelLog, Storage, StorageError};
+use crate::storage::{HistoryRecord, KernelLog, Storage, StorageError};
+
+/// The least time between two writes of the commit number.
+const HISTORY_INTERVAL_NS: u64 = 10_000_000;
 
 /// Takes what an endpoint hands over. A failure to keep it ends the replica.
 pub(super) struct EventSink<'a, M> {
@@ -42,6 +45,9 @@ pub(super) struct Saving {
     pub next: Option<Action>,
     /// The operator knows that it cannot be written.
     told: bool,
+    /// What the storage was last given, and when it gets more at the earliest.
+    history: HistoryRecord,
+    history_at: u64,
 }
 
 impl<M: StateMachine> Driver<M> {
@@ -79,6 +85,22 @@ impl<M: StateMachine> Driver<M> {
         }
     }
 
+    pub(super) fn save_history_if_due(&mut self) {
+        if self.timer.start_ns >= self.saving.history_at {
+            self.save_history(false);
+        }
+    }
+
+    pub(super) fn save_history(&mut self, sync: bool) {
+        let ((timeline, history), saved) = (self.replica.history(), &mut self.saving.history);
+        if self.replica.config().durable && (sync || (timeline, history) != (saved.timeline, &saved.history))
+        {
+            *saved = HistoryRecord { timeline, history: history.clone() };
+            self.storage.save_history(saved, sync);
+            self.saving.history_at = self.timer.start_ns + HISTORY_INTERVAL_NS;
+        }
+    }
+
     /// Defers each snapshot until the log is as large as the previous one, which bounds write amplification for any size of state.
     /// Without this call, the replica's `snapshot_bytes` is a fixed interval.
     pub(crate) fn scale_snapshot_interval(&mut self) {
@@ -102,6 +124,7 @@ impl<M: StateMachine> Driver<M> {
 
     /// The end of an orderly life: nothing is acknowledged any more, and what was outlives the machine.
     pub(crate) fn close(&mut self) -> Result<(), DriverError> {
+        self.save_history(false);
         let Some(log) = self.kernel_log.take() else { return Ok(()) };
         self.freeze_gate()?;
         self.storage.end();

@@ -80,6 +80,15 @@ impl<M: StateMachine> Driver<M> {
                 ),
             );
         }
+        if self.joins && listed.len() < members.len() {
+            let text = format!(
+                "cluster.toml lists only {} of the {} members. If this replica loses its directory, it cannot rejoin with that file, \
+                 and may form a second group while the others are unreachable: update the file",
+                listed.len(),
+                members.len()
+            );
+            self.inbox.events.advise(About::default(), Remedy::UpdateConfig, &text);
+        }
         self.listed = listed;
         for _ in before.len()..members.len() {
             self.replica.add_member(self.endpoint.now_ns());

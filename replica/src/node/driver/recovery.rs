@@ -2,38 +2,32 @@
 
 use std::net::SocketAddr;
 
-use electrode::types::{OpNumber, ReplicaSet};
-
 use super::{Driver, DriverError};
 use crate::machine::StateMachine;
-use crate::wire::recovery::{Datagram, Request, Response, Step};
+use crate::wire::recovery::{Datagram, RecoveryRequest, Request, Response, Step};
 
 impl<M: StateMachine> Driver<M> {
-    /// The operator accepts the loss of everything after `last_op` (D13).
-    #[doc(hidden)]
-    pub fn accept_loss(&mut self, last_op: OpNumber) {
-        self.replica.accept_loss(last_op);
+    pub(super) fn on_recovery_request(
+        &mut self,
+        from: SocketAddr,
+        request: RecoveryRequest,
+        authorized: bool,
+    ) -> Result<(), DriverError> {
+        let status = self.replica.on_recovery_request(request, authorized);
+        self.act()?;
+        Ok(self.endpoint.send_message(from, &status.encode())?)
     }
 
-    pub(super) fn on_recovery_request(
+    pub(super) fn on_inspection(
         &mut self,
         from: SocketAddr,
         request: Request,
         authorized: bool,
     ) -> Result<(), DriverError> {
-        let (durable, has_quorum) = (self.replica.config().durable, self.replica.has_quorum());
-        if authorized
-            && durable
-            && !has_quorum
-            && request.seen == (self.incarnation, self.replica.log().last_op())
-        {
-            match request.step {
-                Step::Inspect | Step::Remove { .. } | Step::Upgrade { .. } => {}
-                Step::Fence { members } => self.replica.fence(ReplicaSet::from_mask(members)),
-                Step::AcceptLoss { last_op } => self.accept_loss(last_op),
-            }
-            // The response confirms that the step is on disk.
-            self.act()?;
+        if authorized && matches!(request.step, Step::Fence { .. } | Step::AcceptLoss { .. }) {
+            self.warn(
+                "ignoring a recovery by an older release, which can lose data: repeat it with this release",
+            );
         }
         let replica = &self.replica;
         let response = Response {
@@ -41,11 +35,11 @@ impl<M: StateMachine> Driver<M> {
             member: replica.config().me,
             incarnation: self.incarnation,
             authorized,
-            has_quorum,
-            log: durable.then(|| replica.log_report()),
+            has_quorum: replica.has_quorum(),
+            log: replica.config().durable.then(|| replica.log_report()),
             commit: replica.commit(),
-            last_op_time_ms: replica.last_op_time_ms(),
-            fenced: replica.fenced().mask(),
+            last_op_time_ms: replica.applied_time_ms(),
+            fenced: 0,
             removed: replica.places().removed().mask(),
             protocol_version: replica.protocol_version(),
         };

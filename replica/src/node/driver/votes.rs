@@ -5,10 +5,10 @@ use std::net::SocketAddr;
 use electrode::types::ReplicaId;
 
 use super::{Driver, DriverError};
-use crate::core::VoteChange;
+use crate::core::{VoteChange, Waits};
 use crate::machine::StateMachine;
 use crate::wire::message::{ChangePlace, ChangeVote, Roster, Standing, VoteAnswer};
-use crate::wire::recovery::{self, Step};
+use crate::wire::recovery::{RecoveryRequest, Request, Step};
 
 const ELSEWHERE: &str = "membership changes must come from the host of a replica";
 
@@ -16,7 +16,8 @@ const ELSEWHERE: &str = "membership changes must come from the host of a replica
 pub(super) enum Wish {
     Vote(ChangeVote),
     Place(ChangePlace),
-    Recovery(recovery::Request),
+    Step(Request),
+    Recovery(RecoveryRequest),
 }
 
 /// Why a member cannot be at an address.
@@ -42,44 +43,50 @@ impl<M: StateMachine> Driver<M> {
     /// Makes the next step of what was wished, and says how it stands.
     pub(super) fn grant_wishes(&mut self) -> Result<(), DriverError> {
         while let Some((by, wish)) = self.inbox.wishes.pop_front() {
-            let may = self.is_beside_a_member(by).then_some(()).ok_or_else(|| ELSEWHERE.to_owned());
-            let (nonce, change) = match wish {
+            let is_authorized = self.is_beside_a_member(by);
+            let (nonce, seen, step) = match wish {
                 Wish::Place(ChangePlace { nonce, to: None, .. }) => {
                     self.tell_roster(by, nonce)?;
                     continue;
                 }
-                Wish::Recovery(recovery::Request {
-                    nonce, step: Step::Remove { member, dry_run }, ..
-                }) if self.replica.is_leading() => (nonce, may.map(|()| self.remove_member(member, dry_run))),
-                Wish::Recovery(recovery::Request { nonce, step: Step::Upgrade { dry_run }, .. })
-                    if self.replica.is_leading() =>
-                {
-                    (nonce, may.map(|()| self.upgrade_protocol(dry_run)))
-                }
                 Wish::Recovery(request) => {
-                    self.on_recovery_request(by, request, may.is_ok())?;
+                    self.on_recovery_request(by, request, is_authorized)?;
                     continue;
                 }
+                Wish::Step(
+                    request @ Request {
+                        step: Step::Inspect | Step::Fence { .. } | Step::AcceptLoss { .. },
+                        ..
+                    },
+                ) => {
+                    self.on_inspection(by, request, is_authorized)?;
+                    continue;
+                }
+                Wish::Step(Request { nonce, seen, step }) => {
+                    (nonce, Some(seen).filter(|seen| seen.0 != 0), step)
+                }
+                Wish::Place(ChangePlace { nonce, member, to: Some(to), only_tries: dry_run }) => {
+                    (nonce, None, Step::Move { member, to, dry_run })
+                }
+                Wish::Vote(ChangeVote { nonce, member, votes, only_tries: dry_run }) => {
+                    (nonce, None, Step::Vote { member, votes, dry_run })
+                }
+            };
+            let is_outdated = is_authorized && self.replica.is_request_outdated(nonce, seen, step);
+            let change = match step {
                 // What it knows of the members may be old.
-                _ if !self.replica.is_leading() => continue,
-                Wish::Place(ChangePlace { nonce, member, to: Some(to), only_tries }) => {
-                    // Who asked on the host that the member has left hears that it is done.
-                    let is_done = self.replica.places().get(member).is_some_and(|place| place.address == to)
-                        && self.advertised.get(member.index()) == Some(&to)
-                        && !self.replica.places().removed().contains(member);
-                    let may = may.and_then(|()| check_place(&self.advertised, member, to));
-                    (
-                        nonce,
-                        if is_done {
-                            Ok(VoteChange::Done)
-                        } else {
-                            may.map(|()| self.change_place(member, to, only_tries))
-                        },
-                    )
+                _ if !self.replica.is_leading() => Ok(VoteChange::NotLeader),
+                // The request may come from the host that the member has left.
+                Step::Move { member, to, .. } if self.has_moved(member, to) => Ok(VoteChange::Done),
+                _ if !is_authorized => Err(ELSEWHERE.to_owned()),
+                _ if is_outdated => Ok(VoteChange::UnderWay(Waits::Commit)),
+                Step::Move { member, to, dry_run } => {
+                    check_place(&self.advertised, member, to).map(|()| self.change_place(member, to, dry_run))
                 }
-                Wish::Vote(ChangeVote { nonce, member, votes, only_tries }) => {
-                    (nonce, may.map(|()| self.change_vote(member, votes, only_tries)))
-                }
+                Step::Vote { member, votes, dry_run } => Ok(self.change_vote(member, votes, dry_run)),
+                Step::Remove { member, dry_run } => Ok(self.remove_member(member, dry_run)),
+                Step::Upgrade { dry_run } => Ok(self.upgrade_protocol(dry_run)),
+                Step::Inspect | Step::Fence { .. } | Step::AcceptLoss { .. } => continue,
             };
             let (standing, text) = match change {
                 Err(reason) => (Standing::Refused, reason),
@@ -114,6 +121,12 @@ impl<M: StateMachine> Driver<M> {
     pub fn upgrade_protocol(&mut self, dry_run: bool) -> VoteChange {
         self.count_acks();
         self.replica.upgrade_protocol(self.endpoint.now_ns(), dry_run)
+    }
+
+    fn has_moved(&self, member: ReplicaId, to: SocketAddr) -> bool {
+        self.replica.places().get(member).is_some_and(|place| place.address == to)
+            && self.advertised.get(member.index()) == Some(&to)
+            && !self.replica.places().removed().contains(member)
     }
 
     fn tell_roster(&mut self, to: SocketAddr, nonce: u64) -> Result<(), DriverError> {

@@ -43,7 +43,7 @@ impl Checker {
 
     /// D10: a replica votes again without a recovery. Its log must be uncertain at worst, and a prefix of the log of `view`.
     pub(in super::super) fn resumes(&mut self, node: usize, view: View, disk: &Disk) -> Checked {
-        if disk.past.log_state() != LogState::Uncertain {
+        if disk.past.log_state() != LogState::Uncertain && disk.past.timeline.is_first() {
             return Err(Violation::new("C3", node, "resumes voting with an incomplete log".to_owned()));
         }
         (self.witnesses[node].whole, self.witnesses[node].last_normal_view) = (true, view);

@@ -75,7 +75,7 @@ pub struct Host {
     pub applied_at_sync: Vec<Write>,
     /// Messages that the simulator has not taken yet.
     pub output: Arc<Mutex<Vec<String>>>,
-    /// The messages since the replica last started or joined a view.
+    /// The messages of this start that a later view has not made obsolete.
     pub messages: Vec<String>,
 }
 

@@ -71,10 +71,10 @@ impl Oracle {
         Err(Violation::new(checker, leader, what))
     }
 
-    /// `recover` reports that it keeps the ops up to `last_op`. It may give up no write that is `held` by a member that it does not fence.
-    pub fn on_recovery(&mut self, now: u64, last_op: u64, held: &BTreeSet<Write>) {
+    /// `recover` reports that it keeps the writes before `complete_until`. It may give up no write that is `held` by a member that it does not fence.
+    pub fn on_recovery(&mut self, now: u64, complete_until: u64, held: &BTreeSet<Write>) {
         self.recovered_at = Some(now);
-        self.required.retain(|write, (_, op)| *op <= last_op || held.contains(write));
+        self.required.retain(|write, (at, _)| *at < complete_until || held.contains(write));
     }
 
     /// Gives up all other writes.

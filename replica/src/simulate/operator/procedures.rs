@@ -1,6 +1,9 @@
 //! The procedures of the manual, and a repair that does only what the members' messages advise.
 
 use std::collections::BTreeSet;
+use std::time::{Duration, UNIX_EPOCH};
+
+use electrode::simulation::Clock;
 
 use super::host::{Host, RECOVER, UPDATE_CONFIG, Volume, id};
 use super::network::DELAY_MS_MAX;
@@ -115,8 +118,13 @@ impl Site {
         let pause = DELAY_MS_MAX + self.rng.u64(1..150);
         self.run(pause)?;
         restored.iter().for_each(|member| self.start(*member, Empty::Wrong));
+        let cluster =
+            |member: usize| Some(self.hosts[member].replica()?.identity().cluster_id).filter(|id| *id != 0);
         let is_witness = |one: usize, other: usize| {
-            self.reaches(one, other) && self.reaches(other, one) && self.hosts[other].unmounted.is_none()
+            self.reaches(one, other)
+                && self.reaches(other, one)
+                && self.hosts[other].unmounted.is_none()
+                && cluster(one).zip(cluster(other)).is_none_or(|(one, other)| one == other)
         };
         let is_detectable =
             restored.iter().all(|one| self.members().iter().all(|other| is_witness(*one, *other)));
@@ -172,15 +180,33 @@ impl Site {
         without_missing: bool,
         rounds: u64,
     ) -> Result<Option<RecoveryError>, Violation> {
-        let mut coordinator = Coordinator::new(self.hosts.len(), self.rng.u64(..));
+        // The command finds the members through its host's cluster.toml.
+        let listed = (0..self.hosts.len()).fold(self.hosts[console].file.len(), |listed, member| {
+            let host = &self.hosts[member];
+            let responds =
+                member < listed && host.replica().is_some() && self.network.connects(console, member);
+            if responds { listed.max(host.members().len()) } else { listed }
+        });
+        let mut coordinator = Coordinator::new(listed, self.rng.u64(..));
         (0..4).try_for_each(|_| self.exchange(console, &mut coordinator))?;
         let plan = coordinator.plan(without_missing);
         trace!(self, "> recover, without missing: {without_missing}: {plan:?}");
         let Ok(Some(recovery)) = plan else { return Ok(plan.err()) };
+        // With that flag, the operator has overruled the doubt about cluster.toml.
+        self.oracle.may_fork |= without_missing && listed < self.hosts.len();
         let participants = coordinator.responders().difference(recovery.fenced);
         let held: BTreeSet<_> =
             participants.iter().flat_map(|member| self.hosts[member.index()].held()).collect();
-        self.oracle.on_recovery(self.now, recovery.last_op.0, &held);
+        let origin = UNIX_EPOCH + Duration::from_millis(Clock::Virtual(Default::default()).unix_ms());
+        let has_conflict = self
+            .hosts
+            .iter()
+            .any(|host| host.has_said("conflicting histories") || host.has_said("different cluster ID"));
+        let complete = recovery
+            .complete_until
+            .filter(|_| !has_conflict)
+            .and_then(|time| time.duration_since(origin).ok());
+        self.oracle.on_recovery(self.now, complete.unwrap_or_default().as_nanos() as u64, &held);
         for (member, host) in self.hosts.iter_mut().enumerate() {
             host.volume.has_promised |= participants.contains(id(member));
             // A power loss can take writes from a log that its replica had applied.
@@ -255,9 +281,14 @@ impl Site {
 
     fn follow_messages(&mut self) -> Checked {
         let members = self.members();
-        let is_advised = |text| members.iter().any(|member| self.hosts[*member].has_said(text));
+        let is_advised = |text: &str| members.iter().any(|member| self.hosts[*member].has_said(text));
         let (updates, recovers) =
             (is_advised(UPDATE_CONFIG) || is_advised("cluster.toml"), is_advised(RECOVER));
+        let lost = (0..self.hosts.len()).find(|member| {
+            !members.contains(member) && is_advised(&format!("replica {member} does not respond"))
+        });
+        let foreign =
+            members.iter().copied().find(|member| self.hosts[*member].has_said("different cluster ID"));
         if updates && self.hosts.iter().any(|host| host.file != self.addresses) {
             self.update_files();
         } else if members.iter().any(|member| self.hosts[*member].is_down()) {
@@ -273,13 +304,21 @@ impl Site {
             }
         } else if recovers {
             match self.recover(members[0], false, TIMEOUT_MS / 3)? {
-                Some(RecoveryError::Missing(_)) => drop(self.recover(members[0], true, TIMEOUT_MS / 3)?),
+                Some(RecoveryError::UnlistedMembers(_)) => self.update_files(),
+                Some(RecoveryError::Missing(_) | RecoveryError::AllEmpty) => {
+                    drop(self.recover(members[0], true, TIMEOUT_MS / 3)?)
+                }
                 Some(RecoveryError::NoQuorum(missing)) => {
                     missing.iter().for_each(|member| self.replace(member.index()))
                 }
                 Some(RecoveryError::Conflict(member)) => self.replace(member.index()),
                 _ => {}
             }
+        } else if let Some(member) = members.iter().find(|member| self.hosts[**member].replica().is_none()) {
+            // Its census waits for members that are gone for good.
+            self.launch(*member, Empty::Lost);
+        } else if let Some(member) = foreign.or(lost) {
+            self.replace(member);
         }
         Ok(())
     }

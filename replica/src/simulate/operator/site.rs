@@ -129,7 +129,7 @@ impl Site {
         }
     }
 
-    fn launch(&mut self, member: usize, empty: Empty) {
+    pub fn launch(&mut self, member: usize, empty: Empty) {
         self.coverage.lives += 1;
         let (config, host) = (self.replica_config(member), &mut self.hosts[member]);
         let entropy = Entropy { unix_ms: host.epoch_ms + self.now / MS, random: self.rng.u64(..) };
@@ -160,7 +160,7 @@ impl Site {
             trace!(self, "r{member}: {message}");
             self.coverage.views += u64::from(message.starts_with("leads view"));
             if message.starts_with("leads view") || message.starts_with("follows") {
-                host.messages.clear();
+                host.messages.retain(|earlier| earlier.contains("does not respond"));
             }
             host.messages.push(message);
         }
@@ -202,7 +202,8 @@ impl Site {
     }
 
     fn step_census(&mut self, member: usize) {
-        let Host { process: Process::Joining(census), socket, file, messages, .. } = &mut self.hosts[member]
+        let Host { process: Process::Joining(census), socket, file, messages, started_at, .. } =
+            &mut self.hosts[member]
         else {
             return;
         };
@@ -212,6 +213,9 @@ impl Site {
             file.iter().filter(|to| **to != file[member]).for_each(|to| socket.send(*to, &out));
         }
         while let Some((from, bytes)) = socket.read() {
+            if let Some(sender) = self.group.claimed_sender(&bytes) {
+                census.on_contact(self.now - *started_at, sender, file.len());
+            }
             if let Some(reply) =
                 self.group.parse(&bytes).and_then(|packet| census.on_packet(packet, file.len()))
             {
@@ -222,7 +226,7 @@ impl Site {
         for (to, bytes) in socket.take_sent() {
             self.network.send(self.now, &mut self.rng, file[member], to, bytes);
         }
-        match census.finding(file.len()) {
+        match census.finding(self.now - *started_at, file.len()) {
             Finding::HasRun => self.launch(member, Empty::Lost),
             Finding::IsNew => {
                 // A group that cannot contact the member is undetectable.

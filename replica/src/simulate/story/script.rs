@@ -12,7 +12,7 @@ const KINDS: [&str; 22] = [
     "PrepareOk",
     "Commit",
     "Hello",
-    "Welcome",
+    "Introduction",
     "Refused",
     "NeedPrepares",
     "Stable",

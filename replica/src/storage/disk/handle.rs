@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use electrode::types::{OpNumber, ReplicaId, View};
 
+use super::history::{HistoryFile, HistoryRecord};
 use super::journal::Journal;
 use super::queue::{Command, Installation, QUEUED_BYTES_MAX, Queue, Shared};
 use super::snapshot_file::{self, SnapshotRef, Source};
@@ -89,7 +90,7 @@ impl DiskStorage {
         owner: Owner,
         numbers: Numbers,
         mut journal: Journal,
-        watermark: Watermark,
+        (watermark, history): (Watermark, HistoryFile),
         state: StateFile,
         options: Options,
     ) -> Result<(Self, Option<Stepper>), StorageError> {
@@ -107,8 +108,14 @@ impl DiskStorage {
             mode,
             segment,
         }));
-        let writer =
-            Writer { shared: Arc::clone(&shared), journal, files: Arc::clone(&files), watermark, mode };
+        let writer = Writer {
+            shared: Arc::clone(&shared),
+            journal,
+            files: Arc::clone(&files),
+            watermark,
+            history,
+            mode,
+        };
         let staging = StagingArea::new(owner, numbers.clone());
         let housekeeper =
             Housekeeper { shared: Arc::clone(&shared), files: Arc::clone(&files), owner, numbers };
@@ -220,6 +227,12 @@ impl Storage for DiskStorage {
             self.flush_to_disk()?;
         }
         past_file::write(&*self.files, past).inspect_err(|e| self.shared.fail(e.clone()))
+    }
+
+    fn save_history(&mut self, record: &HistoryRecord, sync: bool) {
+        let mut queue = self.shared.lock();
+        self.must_wake |= queue.commands.is_empty();
+        queue.push(Command::History { record: record.clone(), sync });
     }
 
     fn append(&mut self, entry: &LogEntry) -> Result<(), StorageError> {

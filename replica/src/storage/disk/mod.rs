@@ -5,7 +5,8 @@
 //! | name | |
 //! |---|---|
 //! | `replica.json` | the state (D3) |
-//! | `past.json` | lives (D7) |
+//! | `past.json`, `starts.json` | incarnations and start IDs (D7) |
+//! | `history` | what is known to be committed (D17) |
 //! | `watermark` | how much of the log may have been acknowledged (D10) |
 //! | `wal-N` | segments of the log, in a row; only the last one grows, a new one is begun at 16 MiB |
 //! | `snapshot-N` | the snapshot that the log refers to last |
@@ -39,6 +40,7 @@
 
 mod appender;
 mod handle;
+mod history;
 mod journal;
 mod ledger;
 mod open;
@@ -62,6 +64,7 @@ use std::time::Duration;
 use electrode::types::{OpNumber, ReplicaId};
 
 pub use handle::Stepper;
+pub use history::HistoryRecord;
 pub(super) use open::{Found, open};
 
 use super::files::Files;

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use electrode::types::OpNumber;
 
 use super::handle::{DiskStorage, Stepper};
+use super::history::{self, HistoryFile};
 use super::journal::Journal;
 use super::replay::{self, Replayed};
 use super::staging::Incoming;
@@ -162,7 +163,7 @@ pub(in crate::storage) fn open(
 
     // After the log, so that an interrupted first start can be repeated.
     let (mut state, first_life) =
-        StateFile::begin_life(&*files, mode, id, config_hash, stored, empty, options.entropy)?;
+        StateFile::begin_life(&*files, mode, id, config_hash, stored, empty, (&past, options.entropy))?;
     let Persisted { view, last_normal_view, incarnation, .. } = *state.persisted();
     if last_normal_view < installed {
         // The replica crashed between an installation and the state that follows it. The view must be durable before the
@@ -170,9 +171,12 @@ pub(in crate::storage) fn open(
         state.save(&*files, view.max(installed), installed)?;
     }
     let persisted = state.persisted().clone();
-    let past = past_file::begin_life(&*files, past, before, &persisted)?;
+    let mut past = past_file::begin_life(&*files, past, before, &persisted, options.entropy)?;
+    let (history_file, history) = HistoryFile::open(&*files, *past.timeline, &mut warnings)?;
+    *past.history = history;
     let watermark = Watermark::create(&*files, incarnation, journal.end())?;
-    let (storage, stepper) = DiskStorage::start(files, owner, numbers, journal, watermark, state, options)?;
+    let (storage, stepper) =
+        DiskStorage::start(files, owner, numbers, journal, (watermark, history_file), state, options)?;
     let opened = Opened::new(Box::new(storage), first_life, persisted, past);
     Ok((Opened { log, snapshot, warnings, ..opened }, stepper))
 }
@@ -214,7 +218,15 @@ fn set_aside(files: &dyn Files, kept: Option<&Replayed>) -> Result<Vec<String>, 
 
 fn is_unfinished(name: &str) -> bool {
     name.strip_suffix(UNFINISHED).is_some_and(|of| {
-        [state_file::FILE, past_file::FILE, watermark::FILE, watermark::LEGACY_FILE].contains(&of)
+        [
+            state_file::FILE,
+            past_file::FILE,
+            past_file::STARTS_FILE,
+            history::FILE,
+            watermark::FILE,
+            watermark::LEGACY_FILE,
+        ]
+        .contains(&of)
             || segment::number(of).is_some()
             || snapshot_file::number(of).is_some()
     })

@@ -21,6 +21,7 @@ pub(super) enum Command {
     Append(LogEntry),
     Install(Installation),
     Adopt(SnapshotRef),
+    History { record: super::HistoryRecord, sync: bool },
 }
 
 /// [`crate::storage::Storage::install`], and who waits for it.

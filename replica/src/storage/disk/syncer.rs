@@ -1,10 +1,10 @@
-//! Background syncs of what a commit does not wait for: the log with durability `process`, the watermark with `disk`.
+//! Background syncs of what a commit does not wait for: the history, and the log with durability `process`, the watermark with `disk`.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::queue::Shared;
-use super::{segment, watermark};
+use super::{history, segment, watermark};
 use crate::storage::files::Files;
 use crate::storage::{Durability, StorageError};
 
@@ -68,7 +68,7 @@ impl Syncer {
             Durability::Process => sync_segments(&*self.files, self.segment, last),
             _ => sync_file(&*self.files, watermark::FILE),
         };
-        if let Err(error) = synced {
+        if let Err(error) = synced.and_then(|()| sync_file(&*self.files, history::FILE)) {
             return self.shared.fail(error);
         }
         self.segment = last;

@@ -32,7 +32,7 @@ struct Record {
     magic: [u8; 8],
     segment: U64,
     bytes: U64,
-    /// CRC-32C of the host's boot ID.
+    /// CRC-32C of the host's boot ID and the volume's mount ID.
     boot: U32,
     /// Differs from that of `replica.json` if a version without watermarks has run since.
     incarnation: U32,
@@ -51,7 +51,7 @@ impl Record {
 }
 
 fn boot(files: &dyn Files) -> Option<u32> {
-    files.boot_id().ok().map(|id| crc32c::crc32c(id.as_bytes()))
+    Some(crc32c::crc32c((files.boot_id().ok()? + &files.mount_id().ok()?).as_bytes()))
 }
 
 /// Classifies a log that `incarnation` wrote and whose valid records stop at `end`. `is_torn`: unreadable bytes follow.

@@ -6,6 +6,7 @@ use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
+use super::history::HistoryFile;
 use super::journal::Journal;
 use super::queue::{Command, Shared};
 use super::snapshot_file::{self, NotWritten, SnapshotRef, Source};
@@ -21,6 +22,7 @@ pub(super) struct Writer {
     pub(super) journal: Journal,
     pub(super) files: Arc<dyn Files>,
     pub(super) watermark: Watermark,
+    pub(super) history: HistoryFile,
     pub(super) mode: Durability,
 }
 
@@ -68,6 +70,7 @@ impl Writer {
             match command {
                 Command::Append(entry) => self.journal.append(&entry)?,
                 Command::Adopt(snapshot) => self.journal.adopt(snapshot)?,
+                Command::History { record, sync } => self.history.write(&*self.files, &record, sync)?,
                 Command::Install(install) => {
                     match self.journal.install(install.view, install.keep, install.snapshot, &install.entries)
                     {

@@ -1,6 +1,8 @@
 //! File operations behind a seam: the storage works on the names of one flat directory, and tests and the
 //! simulation put a directory there that loses, tears and refuses (`SimFiles`).
 
+#[cfg(target_os = "linux")]
+mod mount;
 mod real;
 #[cfg(any(test, feature = "simulation"))]
 mod sim;
@@ -54,6 +56,10 @@ pub trait Files: Send + Sync {
     /// A value that changes whenever unsynced writes may have been lost. Without one, every restart counts as a power loss.
     fn boot_id(&self) -> io::Result<String> {
         Err(io::ErrorKind::Unsupported.into())
+    }
+    /// A value that changes when the volume is mounted again, which can lose unsynced writes within one boot.
+    fn mount_id(&self) -> io::Result<String> {
+        Ok(String::new())
     }
 }
 

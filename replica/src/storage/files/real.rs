@@ -122,6 +122,11 @@ impl Files for RealFiles {
         electrode::sys::boot_id()
     }
 
+    #[cfg(target_os = "linux")]
+    fn mount_id(&self) -> io::Result<String> {
+        super::mount::id(&self.dir)
+    }
+
     fn path(&self, name: &str) -> PathBuf {
         if name.is_empty() { self.path.clone() } else { self.path.join(name) }
     }

@@ -44,6 +44,7 @@ struct Disk {
     life: u64,
     /// Power losses so far.
     boot: u64,
+    mounts: u64,
     /// Operations so far, and what happens to which.
     operations: u64,
     fault: Option<(u64, Fault)>,
@@ -130,6 +131,7 @@ impl SimFiles {
     pub(crate) fn remount(&self, rng: &mut Rng) {
         self.kill();
         let disk = &mut *self.disk();
+        disk.mounts += 1;
         let mut names = std::mem::take(&mut disk.synced_names);
         for change in disk.changes.drain(..) {
             if rng.bool() {
@@ -318,6 +320,10 @@ impl Files for SimFiles {
 
     fn boot_id(&self) -> io::Result<String> {
         Ok(self.disk().boot.to_string())
+    }
+
+    fn mount_id(&self) -> io::Result<String> {
+        Ok(self.disk().mounts.to_string())
     }
 
     fn path(&self, name: &str) -> PathBuf {

@@ -3,14 +3,45 @@
 //! A member's word is believed, but not every number: a view or an op near the end of its range would be
 //! promised and stored, and leave no way on.
 
-use super::{PeerMessage, ViewStart};
+use super::{Identity, PeerMessage, ViewStart};
 use crate::wire::compat;
+use crate::wire::history::{Position, Timeline, VIEWS_MAX};
 use electrode::types::{OpNumber, View};
 
 /// More views than a group goes through in a very long life.
 const VIEWS_AHEAD_MAX: u64 = 1 << 32;
 /// The gate word has 48 bits for an op.
 const OP_MAX: u64 = (1 << 48) - 1;
+
+impl Position {
+    fn is_plausible(self, own: View) -> bool {
+        compat::is_reachable(self.view, own, VIEWS_AHEAD_MAX) && self.op.0 <= OP_MAX
+    }
+}
+
+impl Timeline {
+    pub(crate) fn is_plausible(&self, own: View) -> bool {
+        self.start.is_plausible(own)
+            && compat::is_reachable(self.view, own, VIEWS_AHEAD_MAX)
+            && self.number < u32::MAX
+    }
+}
+
+impl Identity {
+    pub(crate) fn is_plausible(&self, own: View) -> bool {
+        let starts = self.history.views.iter().map(|start| Position { view: start.view, ..start.origin });
+        let others = [
+            self.history.committed,
+            self.log.position(),
+            Position { view: self.view, op: self.log.voters.since },
+        ];
+        self.member.index() < electrode::abi::MEMBERS_MAX
+            && self.start_id != 0
+            && self.timeline.is_plausible(own)
+            && starts.len() <= VIEWS_MAX
+            && starts.chain(others).all(|position| position.is_plausible(own))
+    }
+}
 
 impl PeerMessage {
     /// The view that it is about.
@@ -54,8 +85,15 @@ impl PeerMessage {
             | Self::Reach { .. }
             | Self::Vow { .. }
             | Self::Trains
+            | Self::Challenge { .. }
             | Self::Places { .. }
             | Self::Founding { .. } => true,
+            Self::Identity(identity) => identity.is_plausible(own),
+            Self::Introduction(it) => {
+                it.identity.is_plausible(own)
+                    && Self::Info(it.info).is_plausible(own)
+                    && it.expects.is_none_or(|it| views(&it.view) && views(&it.start.view) && ops(&it.held))
+            }
             Self::Place(place) => ops(&place.since) && place.member.index() < electrode::abi::MEMBERS_MAX,
             Self::LogReport { log, .. } => views(&log.view) && ops(&log.last_op) && ops(&log.voters.since),
             Self::Info(info) => info.voters.is_none_or(|(who, _)| ops(&who.since)),

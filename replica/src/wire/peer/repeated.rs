@@ -27,6 +27,7 @@ impl PeerMessage {
             | Self::GetSnapshot { .. }
             | Self::AskFingerprint { .. }
             | Self::Info(_)
+            | Self::Identity(_)
             | Self::Host { .. }
             | Self::Reach { .. }
             | Self::Vow { .. }
@@ -49,6 +50,8 @@ impl PeerMessage {
             | Self::Voters { .. }
             | Self::Place(_)
             | Self::Trains
+            | Self::Challenge { .. }
+            | Self::Introduction(_)
             | Self::Founding { asks: false, .. } => false,
         }
     }

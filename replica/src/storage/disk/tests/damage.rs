@@ -91,6 +91,9 @@ fn every_damaged_bit_is_refused_but_in_the_last_group() {
                 assert!((log.len() - 2..log.len()).contains(&opened.log.len()), "{name} {at}");
                 assert_eq!(opened.past.log_state(), LogState::Incomplete, "{name} {at}");
                 repairs += 1;
+            } else if name == "history" {
+                let (opened, _) = open(&directory(&bad)).unwrap();
+                assert_eq!((&opened.log, opened.warnings.len()), (&log, 1), "{at}");
             } else if name == "watermark" {
                 let (opened, _) = open(&directory(&bad)).unwrap();
                 assert_eq!((&opened.log, opened.past.log_state()), (&log, LogState::Uncertain), "{at}");
@@ -158,9 +161,10 @@ fn what_is_missing_since_the_replica_rested_is_looked_for() {
 fn a_file_that_is_missing_is_noticed() {
     let (good, ..) = example();
     let last = good.keys().rfind(|name| name.starts_with("wal-")).unwrap().clone();
-    // Earlier releases had no past.json and no watermark.
-    for name in good.keys().filter(|name| ![last.as_str(), "past.json", "watermark"].contains(&name.as_str()))
-    {
+    // Earlier releases lacked these metadata files.
+    for name in good.keys().filter(|name| {
+        ![last.as_str(), "past.json", "watermark", "starts.json", "history"].contains(&name.as_str())
+    }) {
         let mut less = good.clone();
         less.remove(name);
         let error = refused(&less);

@@ -1,0 +1,86 @@
+//! A member's side of `recover` (D13).
+
+use electrode::types::{OpNumber, View};
+
+use crate::core::{Action, Departure, News, Replica, Role};
+use crate::machine::StateMachine;
+use crate::wire::batch;
+use crate::wire::history::Timeline;
+use crate::wire::recovery::{RecoveryRequest, RecoveryStatus};
+
+impl<M: StateMachine> Replica<M> {
+    /// The response must wait until the resulting actions are done.
+    pub(crate) fn on_recovery_request(
+        &mut self,
+        request: RecoveryRequest,
+        authorized: bool,
+    ) -> RecoveryStatus {
+        if let Some((start_id, timeline)) = request.resume
+            && authorized
+            && self.ctx.config.durable
+            && start_id == self.ctx.start_id
+        {
+            self.resume_in(timeline);
+        }
+        let time_ms = |op| {
+            let batch = self.state.log().get(op).and_then(|entry| batch::open(&entry.payload).ok());
+            batch.map_or(self.executor.clock_ms(), |(time_ms, _)| time_ms)
+        };
+        let committed =
+            self.state.history().committed_in(self.log_report().position()).max(self.state.commit());
+        RecoveryStatus {
+            nonce: request.nonce,
+            authorized,
+            is_durable: self.ctx.config.durable,
+            was_rolled_back: self.state.past().recovers_in(View(0)) > View(0),
+            lacks_members: self.exchange.lacks_members(&self.ctx),
+            commit: self.state.commit(),
+            last_op_time_ms: time_ms(self.state.last_op()),
+            committed_time_ms: time_ms(committed),
+            removed: self.places().removed_by(self.state.last_op()).mask(),
+            identity: self.identity(),
+        }
+    }
+
+    /// Votes in a new timeline, whatever the log lacks. No view of that timeline starts without the best log.
+    fn resume_in(&mut self, timeline: Timeline) {
+        let (current, log) = (*self.state.past().timeline, self.log_report());
+        // The group may have come back by itself since the operator saw it.
+        let is_outdated = log.last_op > OpNumber(0) && log.view > timeline.start.view
+            || self.state.commit() > timeline.start.op;
+        if is_outdated
+            || timeline != current && timeline.number <= current.number
+            || !timeline.is_plausible(self.state.view())
+// A restart derives the lease grant from the last normal view, which may change here (L12).
+|| !self.grant.has_expired(&self.ctx)
+|| matches!(self.state.role(), Role::Stopped | Role::Freezing)
+            || std::mem::replace(&mut self.exchange.resumed_in, timeline.id) == timeline.id
+        {
+            return;
+        }
+        if timeline != current {
+            self.enter_timeline(timeline);
+        }
+        self.ctx.report(News::LossAccepted { last_op: timeline.start.op });
+        if !self.state.has_log() {
+            self.resume_voting(log);
+        }
+    }
+
+    /// Forgets what a recovery has given up, and repeats the handshake with every peer.
+    pub(super) fn enter_timeline(&mut self, timeline: Timeline) {
+        let Self { ctx, state, peers, .. } = self;
+        state.enter_timeline(ctx, timeline);
+        peers.forget_timeline(ctx, state);
+        peers.others().iter().for_each(|member| self.handshake.disconnect(ctx, state, peers, member));
+        self.handshake.greet_within(ctx, 0);
+        ctx.push(Action::FollowPlaces);
+        self.election.reset_backoff();
+        if self.state.has_log() {
+            self.leave_for(self.state.next_view(), Departure::Others);
+        } else if self.state.role() == Role::Recovering {
+            self.advance_view(self.state.view().max(timeline.view));
+            self.retry_recovery();
+        }
+    }
+}

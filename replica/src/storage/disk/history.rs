@@ -1,0 +1,76 @@
+//! The file `history`: a lower bound of what the replica knows to be committed (D17).
+//!
+//! It is one sector, which the writer overwrites: a magic number, the ID of the timeline, the [`History`] and a CRC-32C.
+
+use crate::storage::StorageError;
+use crate::storage::files::{FileWriter, Files, read_if_there, write_whole};
+use crate::wire::history::{History, Timeline};
+
+pub(super) const FILE: &str = "history";
+const MAGIC: [u8; 8] = *b"elechi1\n";
+const BODY_BYTES: usize = 508;
+
+/// What a replica knows about its group's log, ready to be stored.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct HistoryRecord {
+    pub(crate) timeline: u64,
+    pub(crate) history: History,
+}
+
+impl HistoryRecord {
+    fn encode(&self) -> Vec<u8> {
+        let mut bytes = vec![0; BODY_BYTES];
+        bincode::serde::encode_into_slice(
+            (MAGIC, self.timeline, &self.history),
+            &mut bytes,
+            bincode::config::legacy(),
+        )
+        .expect("a history is bounded, and fits");
+        bytes.extend(crc32c::crc32c(&bytes).to_le_bytes());
+        bytes
+    }
+
+    fn parse(bytes: &[u8]) -> Option<Self> {
+        let (body, _) =
+            bytes.split_last_chunk().filter(|(body, crc)| crc32c::crc32c(body).to_le_bytes() == **crc)?;
+        let ((magic, timeline, history), _): (([u8; 8], _, _), _) =
+            bincode::serde::decode_from_slice(body, bincode::config::legacy()).ok()?;
+        (magic == MAGIC).then_some(Self { timeline, history })
+    }
+}
+
+pub(super) struct HistoryFile(Box<dyn FileWriter>);
+
+impl HistoryFile {
+    /// Also returns the stored history, if it belongs to `timeline`. The peers supply one that is missing or damaged.
+    pub(super) fn open(
+        files: &dyn Files,
+        timeline: Timeline,
+        warnings: &mut Vec<String>,
+    ) -> Result<(Self, History), StorageError> {
+        let stored = read_if_there(files, FILE)?.map(|bytes| HistoryRecord::parse(&bytes));
+        if stored == Some(None) {
+            warnings.push(format!(
+                "{} is damaged, and will be rebuilt from the other replicas",
+                files.path(FILE).display()
+            ));
+        }
+        let record =
+            stored.flatten().filter(|record| record.timeline == timeline.id).unwrap_or(HistoryRecord {
+                timeline: timeline.id,
+                history: History { committed: timeline.start, ..History::default() },
+            });
+        Ok((Self(write_whole(files, FILE, &[&record.encode()])?), record.history))
+    }
+
+    pub(super) fn write(
+        &mut self,
+        files: &dyn Files,
+        record: &HistoryRecord,
+        sync: bool,
+    ) -> Result<(), StorageError> {
+        let written =
+            self.0.overwrite(&record.encode()).and_then(|()| if sync { self.0.sync() } else { Ok(()) });
+        written.map_err(|error| StorageError::io("writing", files.path(FILE))(error))
+    }
+}

@@ -1,0 +1,30 @@
+//! Identifies one mount of a volume. Its unsynced writes can be lost without a reboot, if it fails or is detached (D12).
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use rustix::fs::{AtFlags, StatxFlags, fstatfs, major, minor, statx};
+
+/// `STATX_MNT_ID_UNIQUE`, from Linux 6.8. Older kernels return an ID that they may reuse.
+const UNIQUE_MOUNT_ID: StatxFlags = StatxFlags::from_bits_retain(0x4000);
+
+/// A value that changes when the file system of `dir` is mounted again.
+pub(super) fn id(dir: &File) -> io::Result<String> {
+    // tmpfs has no device that could fail, and an overlay hides its device.
+    if [libc::TMPFS_MAGIC, libc::OVERLAYFS_SUPER_MAGIC].contains(&(fstatfs(dir)?.f_type as _)) {
+        return Ok(String::new());
+    }
+    let device = dir.metadata()?.dev();
+    // The fallback also changes with each bind mount, so a killed container then recovers as after a power loss.
+    let of_mount = || Some(statx(dir, "", AtFlags::EMPTY_PATH, UNIQUE_MOUNT_ID).ok()?.stx_mnt_id);
+    Ok(format!("{device:x}-{:x}", superblock(device).or_else(of_mount).unwrap_or(0)))
+}
+
+/// These file systems have a directory in sysfs while they are mounted anywhere, and sysfs reuses no inode number.
+fn superblock(device: u64) -> Option<u64> {
+    let link = fs::read_link(format!("/sys/dev/block/{}:{}", major(device), minor(device))).ok()?;
+    let entry = |kind| Path::new("/sys/fs").join(kind).join(link.file_name()?).metadata().ok();
+    ["ext4", "xfs", "f2fs"].into_iter().find_map(entry).map(|entry| entry.ino())
+}

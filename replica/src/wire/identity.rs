@@ -1,0 +1,122 @@
+//! The messages of the handshake (D18).
+
+use electrode::types::{OpNumber, ReplicaId, View};
+use serde::{Deserialize, Serialize};
+
+use super::history::{History, Timeline};
+use super::info::PeerInfo;
+use super::log_report::{LogReport, LogState};
+
+/// What a member reports about its process and its data directory.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Identity {
+    pub(crate) member: ReplicaId,
+    /// Random for each start.
+    pub(crate) start_id: u64,
+    pub(crate) storage_id: u32,
+    /// The directory took the place of a lost one.
+    pub(crate) is_replacement: bool,
+    /// The directory started from a backup.
+    pub(crate) is_from_backup: bool,
+    /// 0 if it has none yet.
+    pub(crate) cluster_id: u64,
+    pub(crate) timeline: Timeline,
+    pub(crate) history: History,
+    pub(crate) view: View,
+    pub(crate) log: LogReport,
+    pub(crate) phase: Phase,
+}
+
+/// How far a member takes part in its group.
+#[derive(Copy, Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Phase {
+    /// It has never been in a view.
+    New,
+    /// It recovers, or changes views.
+    Waiting,
+    /// It leads or follows.
+    Normal,
+    /// Its view has also committed an op, and still has a quorum.
+    Serving,
+}
+
+impl Identity {
+    /// Whether the directory holds no op and cannot vote in an existing group.
+    pub(crate) fn is_blank(&self) -> bool {
+        self.log.last_op == OpNumber(0)
+            && (self.phase == Phase::New || self.log.state == LogState::Incomplete)
+    }
+
+    /// The last timeline in which it knows of a commit.
+    pub(crate) fn committed_timeline(&self) -> u64 {
+        if self.history.committed.view >= self.timeline.view {
+            self.timeline.id
+        } else {
+            self.timeline.parent
+        }
+    }
+
+    /// Whether its log belongs to this timeline, or leads up to it.
+    pub(crate) fn is_on(&self, timeline: u64) -> bool {
+        [self.timeline.id, self.committed_timeline()].contains(&timeline)
+    }
+
+    pub(crate) fn is_foreign_to(&self, cluster_id: u64) -> bool {
+        self.cluster_id != cluster_id && self.cluster_id.min(cluster_id) != 0
+    }
+}
+
+/// A start of a member, as a peer has stored it.
+#[derive(Copy, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct KnownStart {
+    /// 0 if the two never met.
+    pub incarnation: u32,
+    /// 0 if one of the two ran a release without start IDs.
+    pub id: u64,
+    /// The member's view at that time.
+    pub view: View,
+}
+
+/// What a peer expects a member's directory to hold (D7).
+#[derive(Copy, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Expectation {
+    /// 0 if the two never met.
+    pub storage_id: u32,
+    pub start: KnownStart,
+    /// An op that the member has acknowledged, in `view` at the latest.
+    pub held: OpNumber,
+    pub view: View,
+}
+
+/// One of the three messages that follow a Challenge.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Introduction {
+    pub(crate) step: Step,
+    /// The receiver's challenge, and the sender's.
+    pub(crate) echo: u64,
+    pub(crate) challenge: u64,
+    /// The sender has checked the previous Introduction, has acted on it, and has no objection.
+    pub(crate) accepts: bool,
+    pub(crate) identity: Identity,
+    pub(crate) info: PeerInfo,
+    /// `None` if the receiver is admitted already, or can have promised nothing.
+    pub(crate) expects: Option<Expectation>,
+}
+
+#[derive(Copy, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Step {
+    First,
+    Second,
+    Last,
+}
+
+impl Step {
+    pub fn next(self) -> Option<Self> {
+        match self {
+            Self::First => Some(Self::Second),
+            Self::Second => Some(Self::Last),
+            Self::Last => None,
+        }
+    }
+}
