@@ -1,6 +1,4 @@
 //! SQLite as a state machine on disk. A batch is one transaction, and each command is a savepoint within it.
-//!
-//! A request is a JSON list of statements, each `[sql, parameter, ...]`. Its response lists the rows of each, or is `{"error": text}`.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Seek};
@@ -9,20 +7,42 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use electrode_replica::{At, Batch, DiskStateMachine, Image, MachineError};
+use electrode_replica::{Api, At, Batch, DiskApp, Encoding, Image, MachineError, RestoreError, StateDigest};
 use rusqlite::functions::FunctionFlags;
 use rusqlite::hooks::{AuthAction, AuthContext, Authorization};
 use rusqlite::types::{ToSqlOutput, ValueRef};
 use rusqlite::{Connection, ErrorCode, MAIN_DB, OpenFlags, params_from_iter};
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 const FILE: &str = "data.sqlite";
 const COPIES: &str = "copies";
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 const QUERY_TIME_MAX: Duration = Duration::from_secs(1);
-/// These depend on the host or on the connection's history.
-const NON_DETERMINISTIC: &str = "random randomblob changes total_changes last_insert_rowid sqlite_version date time datetime \
-    julianday unixepoch strftime timediff current_date current_time current_timestamp";
+/// These depend on the host or on the connection's history. Their replacements take the same numbers of arguments, or a client could
+/// store a schema that other connections cannot load.
+const NON_DETERMINISTIC: [(i32, &str); 4] = [
+    (
+        0,
+        "random changes total_changes last_insert_rowid sqlite_version current_date current_time current_timestamp",
+    ),
+    (1, "randomblob"),
+    (2, "timediff"),
+    (-1, "date time datetime julianday unixepoch strftime"),
+];
+
+/// Each is `[sql, parameter, ...]`.
+pub type Statements = Vec<Vec<Value>>;
+
+#[derive(Serialize, Deserialize)]
+#[serde(untagged)]
+pub enum Response {
+    /// The rows of each statement.
+    Rows(Vec<Vec<Value>>),
+    Failed {
+        error: String,
+    },
+}
 
 pub struct Database {
     dir: PathBuf,
@@ -32,7 +52,7 @@ pub struct Database {
     is_restricted: Arc<AtomicBool>,
     time_ms: Arc<AtomicI64>,
     /// The successful commands of the current batch.
-    batch: Vec<(Vec<u8>, At)>,
+    batch: Vec<(Statements, At)>,
     snapshots: AtomicU64,
 }
 
@@ -51,15 +71,19 @@ impl Database {
         writer.create_scalar_function("now_ms", 0, FunctionFlags::SQLITE_UTF8, move |_| {
             Ok(now.load(Relaxed))
         })?;
-        for name in NON_DETERMINISTIC.split_whitespace() {
+        for (arguments, name) in
+            NON_DETERMINISTIC.iter().flat_map(|(count, names)| names.split(' ').map(|name| (*count, name)))
+        {
             let error =
                 move || rusqlite::Error::UserFunctionError(format!("{name}() is not deterministic").into());
-            writer.create_scalar_function(name, -1, FunctionFlags::SQLITE_UTF8, move |_| {
+            writer.create_scalar_function(name, arguments, FunctionFlags::SQLITE_UTF8, move |_| {
                 Err::<i64, _>(error())
             })?;
         }
         let reader = Connection::open_with_flags(dir.join(FILE), OpenFlags::SQLITE_OPEN_READ_ONLY)?;
         for (connection, writes) in [(&writer, true), (&reader, false)] {
+            // A command that needs a temporary file would stop every member that cannot create one.
+            connection.execute_batch("PRAGMA temp_store = MEMORY")?;
             let is_restricted = Arc::clone(&is_restricted);
             connection.authorizer(Some(move |context: AuthContext<'_>| {
                 if is_restricted.load(Relaxed) && is_denied(&context, writes) {
@@ -88,43 +112,64 @@ impl Database {
         if self.writer.is_autocommit() { self.execute("BEGIN") } else { Ok(0) }
     }
 
-    fn run(&self, connection: &Connection, request: &[u8]) -> Result<Vec<u8>, MachineError> {
+    /// Fails only if other members may succeed.
+    fn run(&self, connection: &Connection, request: &Statements) -> Result<Response, MachineError> {
         self.is_restricted.store(true, Relaxed);
         let result = run_statements(connection, request);
         self.is_restricted.store(false, Relaxed);
-        result
+        result.or_else(|error| {
+            if is_local(&error) {
+                Err(error)
+            } else {
+                Ok(Response::Failed { error: format!("{:.500}", error.to_string()) })
+            }
+        })
+    }
+
+    /// Starts a read transaction on a new connection. Also returns the database's size.
+    fn pin(&self) -> rusqlite::Result<(Connection, i64)> {
+        let pinned = Connection::open_with_flags(self.dir.join(FILE), OpenFlags::SQLITE_OPEN_READ_ONLY)?;
+        pinned.execute_batch("BEGIN")?;
+        let size = "SELECT page_count * page_size FROM pragma_page_count, pragma_page_size";
+        let bytes: i64 = pinned.query_row(size, [], |row| row.get(0))?;
+        Ok((pinned, bytes))
     }
 }
 
-impl DiskStateMachine for Database {
-    fn name() -> &'static str {
-        "sqlite-example"
-    }
+impl Api for Database {
+    type Command = Statements;
+    type Query = Statements;
+    type Response = Response;
+    const ENCODING: Encoding = Encoding::Json;
 
-    fn apply(&mut self, command: &[u8], at: At, response: &mut Vec<u8>) -> Result<(), MachineError> {
+    /// Older logs hold malformed requests. They fail like an empty statement.
+    fn convert_command(_: u32, _: &[u8]) -> Result<Statements, RestoreError> {
+        Ok(vec![Vec::new()])
+    }
+}
+
+impl DiskApp for Database {
+    const NAME: &str = "sqlite-example";
+    const RESPONSE_BYTES_MAX: usize = RESPONSE_BYTES_MAX;
+
+    fn apply(&mut self, command: Statements, at: At) -> Result<Response, MachineError> {
         self.begin()?;
         self.execute("SAVEPOINT command")?;
         self.time_ms.store(at.time_ms() as i64, Relaxed);
-        match self.run(&self.writer, command) {
-            Ok(rows) => {
-                *response = rows;
-                self.batch.push((command.to_vec(), at));
+        let response = self.run(&self.writer, &command)?;
+        if matches!(response, Response::Rows(_)) {
+            self.batch.push((command, at));
+        } else if self.writer.is_autocommit() {
+            // `OR ROLLBACK` has undone the earlier commands too.
+            for (command, at) in std::mem::take(&mut self.batch) {
+                self.apply(command, at)?;
             }
-            Err(error) if is_local(&error) => return Err(error),
-            Err(error) => {
-                *response = error_response(&error);
-                if self.writer.is_autocommit() {
-                    // `OR ROLLBACK` has undone the earlier commands too.
-                    let undone = std::mem::take(&mut self.batch);
-                    return undone
-                        .iter()
-                        .try_for_each(|(command, at)| self.apply(command, *at, &mut Vec::new()));
-                }
-                self.execute("ROLLBACK TO command")?;
-            }
+            return Ok(response);
+        } else {
+            self.execute("ROLLBACK TO command")?;
         }
         self.execute("RELEASE command")?;
-        Ok(())
+        Ok(response)
     }
 
     fn commit(&mut self, batch: Batch<'_>) -> Result<(), MachineError> {
@@ -153,18 +198,14 @@ impl DiskStateMachine for Database {
         )?)
     }
 
-    fn read(&self, query: &[u8], response: &mut Vec<u8>) {
+    fn read(&self, query: Statements) -> Result<Response, MachineError> {
         let deadline = Instant::now() + QUERY_TIME_MAX;
-        let limited = self.reader.progress_handler(10_000, Some(move || Instant::now() > deadline));
-        let rows = limited.map_err(Into::into).and_then(|()| self.run(&self.reader, query));
-        response.extend(rows.unwrap_or_else(|error| error_response(&error)));
+        self.reader.progress_handler(10_000, Some(move || Instant::now() > deadline))?;
+        self.run(&self.reader, &query)
     }
 
     fn snapshot(&self) -> Result<Image, MachineError> {
-        let pinned = Connection::open_with_flags(self.dir.join(FILE), OpenFlags::SQLITE_OPEN_READ_ONLY)?;
-        pinned.execute_batch("BEGIN")?;
-        let size = "SELECT page_count * page_size FROM pragma_page_count, pragma_page_size";
-        let bytes: i64 = pinned.query_row(size, [], |row| row.get(0))?;
+        let (pinned, bytes) = self.pin()?;
         let path = self.dir.join(COPIES).join(self.snapshots.fetch_add(1, Relaxed).to_string());
         // The read transaction makes SQLite's WAL grow, so it lasts only for a local copy and not for the transfer.
         let state = Mutex::new((Some(pinned), None));
@@ -189,8 +230,9 @@ impl DiskStateMachine for Database {
         Ok(())
     }
 
-    fn response_bytes_max(&self) -> usize {
-        RESPONSE_BYTES_MAX
+    fn state_digest(&self) -> Result<Option<StateDigest>, MachineError> {
+        let (pinned, _) = self.pin()?;
+        Ok(Some(StateDigest::new(0, move |hasher| crate::digest::scan(&pinned, hasher))))
     }
 }
 
@@ -223,7 +265,7 @@ fn is_denied(context: &AuthContext<'_>, writes: bool) -> bool {
     }
 }
 
-/// Whether other members may have succeeded, so that this one has to stop.
+/// Whether other members may have succeeded.
 fn is_local(error: &MachineError) -> bool {
     use ErrorCode::*;
     let code = error.downcast_ref().and_then(rusqlite::Error::sqlite_error_code);
@@ -235,13 +277,9 @@ fn is_local(error: &MachineError) -> bool {
     )
 }
 
-fn error_response(error: &MachineError) -> Vec<u8> {
-    json!({ "error": format!("{:.500}", error.to_string()) }).to_string().into()
-}
-
-fn run_statements(connection: &Connection, request: &[u8]) -> Result<Vec<u8>, MachineError> {
+fn run_statements(connection: &Connection, request: &Statements) -> Result<Response, MachineError> {
     let (mut results, mut bytes) = (Vec::new(), 2);
-    for statement in serde_json::from_slice::<Vec<Vec<Value>>>(request)? {
+    for statement in request {
         let [Value::String(sql), parameters @ ..] = &statement[..] else {
             return Err("expected [sql, parameter, ...]".into());
         };
@@ -253,17 +291,16 @@ fn run_statements(connection: &Connection, request: &[u8]) -> Result<Vec<u8>, Ma
         while let Some(row) = rows.next()? {
             let line = (0..row.as_ref().column_count())
                 .map(|column| to_json(row.get_ref(column)?))
-                .collect::<Result<Value, _>>()?
-                .to_string();
-            bytes += line.len() + 1;
+                .collect::<Result<Value, _>>()?;
+            bytes += line.to_string().len() + 1;
             if bytes > RESPONSE_BYTES_MAX {
                 return Err("the rows exceed 1 MiB".into());
             }
             lines.push(line);
         }
-        results.push(format!("[{}]", lines.join(",")));
+        results.push(lines);
     }
-    Ok(format!("[{}]", results.join(",")).into())
+    Ok(Response::Rows(results))
 }
 
 fn to_sql(value: &Value) -> ToSqlOutput<'_> {

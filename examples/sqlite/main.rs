@@ -1,34 +1,42 @@
 //! Replicated SQLite over HTTP. See ../README.md.
 
 mod database;
+mod digest;
 
 use axum::extract::State;
-use axum::http::{StatusCode, header};
-use axum::response::IntoResponse;
-use axum::{Router, body::Bytes, routing::post};
-use database::Database;
+use axum::http::StatusCode;
+use axum::{Json, Router, body::Bytes, routing::post};
+use database::{Database, Response, Statements};
 use electrode_examples::{Failure, read_failure, write_failure};
-use electrode_replica::RawNode;
+use electrode_replica::Node;
 
 fn main() -> std::process::ExitCode {
-    let routes = |node: RawNode| {
+    let routes = |node: Node<Database>| {
         (
             node.watch(),
             Router::new().route("/execute", post(execute)).route("/query", post(query)).with_state(node),
         )
     };
-    electrode_examples::run(7400, |group, id| RawNode::on_disk(group, id, Database::open), routes)
+    electrode_examples::run(7400, |group, id| Node::on_disk(group, id, Database::open), routes)
 }
 
-async fn execute(State(node): State<RawNode>, body: Bytes) -> Result<impl IntoResponse, Failure> {
-    node.write(body.into()).await.map(respond).map_err(write_failure)
+type Reply = Result<(StatusCode, Json<Response>), Failure>;
+
+async fn execute(State(node): State<Node<Database>>, body: Bytes) -> Reply {
+    respond(&body, async |statements| node.write(statements).await.map_err(write_failure)).await
 }
 
-async fn query(State(node): State<RawNode>, body: Bytes) -> Result<impl IntoResponse, Failure> {
-    node.read(body.into()).await.map(respond).map_err(read_failure)
+async fn query(State(node): State<Node<Database>>, body: Bytes) -> Reply {
+    respond(&body, async |statements| node.read(statements).await.map_err(read_failure)).await
 }
 
-fn respond(json: Vec<u8>) -> impl IntoResponse {
-    let status = if json.starts_with(br#"{"error""#) { StatusCode::BAD_REQUEST } else { StatusCode::OK };
-    (status, [(header::CONTENT_TYPE, "application/json")], json)
+async fn respond(body: &[u8], run: impl AsyncFnOnce(Statements) -> Result<Response, Failure>) -> Reply {
+    let response = match serde_json::from_slice(body) {
+        Ok(statements) => run(statements).await?,
+        Err(error) => Response::Failed { error: error.to_string() },
+    };
+    Ok((
+        if matches!(response, Response::Rows(_)) { StatusCode::OK } else { StatusCode::BAD_REQUEST },
+        Json(response),
+    ))
 }

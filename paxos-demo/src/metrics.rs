@@ -153,7 +153,9 @@ fn probe(method: &Method, path: &str, phase: &Phase) -> Response<Full<Bytes>> {
     };
     match path {
         "/live" | "/ready" => match probes.health(TURN) {
-            Health::Ready(_) | Health::NotReady(_) if path == "/live" => say(StatusCode::OK, "running"),
+            Health::Ready(_) | Health::NotReady(_) | Health::Failing if path == "/live" => {
+                say(StatusCode::OK, "running")
+            }
             health @ Health::Ready(_) => say(StatusCode::OK, &health.to_string()),
             health => unavailable(&health),
         },

@@ -8,12 +8,13 @@ mod image;
 
 use std::io::Read;
 
-use rmp::Marker;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::packed::{ignored_fields, is_shallow, pack_into, skip_value, unpack_slice};
+use crate::api;
+use crate::packed::{is_shallow, skip_value, unpack_slice};
 pub use crate::packed::{pack, unpack};
+use crate::state_digest::StateDigest;
 
 use crate::machine::{At, Changes, Ground, Halt, Image, RestoreError, StateMachine, Stats, Verb};
 
@@ -66,6 +67,9 @@ use crate::machine::{At, Changes, Ground, Halt, Image, RestoreError, StateMachin
 /// names it, to avoid diverging. A new command layout therefore takes two releases: one that reads it, then
 /// one that sends it.
 ///
+/// **Never change what an existing command does to the state**, not even to a new field: members would apply it differently. Add a
+/// command instead, or one that switches the new behaviour on.
+///
 /// When the layout of the state or of commands changes, raise [`Self::VERSION`] and read the old layout in
 /// [`Self::upgrade`] and [`Self::upgrade_command`].
 #[doc(alias = "FSM")]
@@ -84,6 +88,10 @@ pub trait App: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 's
     const MACHINE_ID: &'static str = "";
     /// The size limit of a write's encoded response, up to 1 MiB. [`StateMachine::answer_bytes_max`] describes the cost of raising it.
     const ANSWER_BYTES_MAX: usize = crate::ANSWER_BYTES_MAX;
+
+    /// Whether members compare their whole states in the background. Each check clones the state, and the checks are spaced so that
+    /// cloning takes at most 0.5% of the time. Turn this off if a single clone takes too long.
+    const CHECKS_STATE: bool = true;
 
     /// Applies a committed command. Every member applies the same commands in the same order.
     fn apply(&mut self, command: Self::Command, at: At) -> Self::Answer;
@@ -195,60 +203,8 @@ impl<A: App> Typed<A> {
     ///
     /// Fails if the command cannot be serialised.
     pub fn encode_command(command: &A::Command) -> std::io::Result<Vec<u8>> {
-        let mut bytes = Vec::with_capacity(64);
-        // The signed encoding asks for the check in `decode_strictly`. Earlier releases read it as the same number.
-        match i8::try_from(A::VERSION) {
-            Ok(version) => rmp::encode::write_i8(&mut bytes, version)?,
-            Err(_) => rmp::encode::write_i64(&mut bytes, A::VERSION.into())?,
-        }
-        pack_into(command, &mut bytes)?;
-        Ok(bytes)
+        api::encode_command::<A>(command)
     }
-
-    fn decode_command(bytes: &[u8]) -> Result<A::Command, RestoreError> {
-        let (version, payload) = split_version(bytes)?;
-        Self::decode_payload(version, payload)
-    }
-
-    /// Also refuses the unknown fields that [`unpack`] cannot see.
-    ///
-    /// Two kinds of commands are exempt. Those that an earlier release of this library encoded must replay as they were applied.
-    /// Those of an earlier [`App::VERSION`] may have fields that the application has dropped on purpose.
-    #[inline]
-    fn decode_strictly(bytes: &[u8]) -> Result<A::Command, RestoreError> {
-        let (version, payload) = split_version(bytes)?;
-        let decode = |payload: &[u8]| Self::decode_payload(version, payload);
-        let command = decode(payload)?;
-        if version >= A::VERSION && matches!(Marker::from_u8(bytes[0]), Marker::I8 | Marker::I64) {
-            ignored_fields::check(payload, &command, decode)?;
-        }
-        Ok(command)
-    }
-
-    #[inline]
-    fn decode_payload(version: u32, bytes: &[u8]) -> Result<A::Command, RestoreError> {
-        if version != A::VERSION {
-            return A::upgrade_command(version, bytes);
-        }
-        let command = unpack_slice(bytes)?;
-        if skip_value(bytes).is_some_and(<[u8]>::is_empty) {
-            Ok(command)
-        } else {
-            Err(RestoreError::Unreadable("trailing bytes after the value".into()))
-        }
-    }
-}
-
-#[inline(always)]
-fn split_version(mut command: &[u8]) -> Result<(u32, &[u8]), RestoreError> {
-    if let [marker, version @ ..=127, payload @ ..] = command
-        && *marker == Marker::I8.to_u8()
-    {
-        return Ok(((*version).into(), payload));
-    }
-    let version =
-        rmp::decode::read_int(&mut command).map_err(|error| RestoreError::Unreadable(error.to_string()))?;
-    Ok((version, command))
 }
 
 impl<A: App> StateMachine for Typed<A> {
@@ -256,20 +212,19 @@ impl<A: App> StateMachine for Typed<A> {
         if command.is_empty() {
             return Ok(());
         }
-        let command = Self::decode_strictly(command).map_err(|error| Halt(error.to_string()))?;
-        // An answer that cannot be written is missing on every member alike.
-        if pack_into(&self.0.apply(command, at), &mut *answer).is_err() {
-            answer.clear();
-        }
+        let command = api::decode_strictly::<A>(command).map_err(|error| Halt(error.to_string()))?;
+        api::encode_write_response::<A>(self.0.apply(command, at), answer);
         Ok(())
     }
 
     fn read(&self, query: &[u8], answer: &mut Vec<u8>) {
-        if let Ok(query) = unpack_slice(query)
-            && pack_into(&self.0.read(query), &mut *answer).is_err()
-        {
-            answer.clear();
+        if let Ok(query) = api::decode::<A, _>(query) {
+            api::encode_response::<A>(&self.0.read(query), answer);
         }
+    }
+
+    fn state_digest(&self) -> Option<StateDigest> {
+        A::CHECKS_STATE.then(|| image::digest(&self.0))
     }
 
     fn answer_bytes_max(&self) -> usize {
@@ -302,17 +257,12 @@ impl<A: App> StateMachine for Typed<A> {
     }
 
     fn check(&self, request: &[u8], asked: Verb) -> Option<Verb> {
-        let readable = is_shallow(request)
-            && match asked {
-                Verb::Read => unpack_slice::<A::Query>(request).is_ok(),
-                Verb::Write => request.is_empty() || Self::decode_strictly(request).is_ok(),
-            };
-        readable.then_some(asked)
+        api::check::<A>(request, asked)
     }
 
     fn grows(&self, command: &[u8]) -> bool {
         // A session begins with an empty one.
-        !command.is_empty() && Self::decode_command(command).is_ok_and(|command| A::grows(&command))
+        !command.is_empty() && api::decode_command::<A>(command).is_ok_and(|command| A::grows(&command))
     }
 
     fn ground(&self, query: &[u8]) -> Option<Ground> {
@@ -321,7 +271,7 @@ impl<A: App> StateMachine for Typed<A> {
 
     fn changes(&self, command: &[u8], changes: &mut Changes) {
         // A session begins with an empty one; what cannot be read is not applied.
-        if let Ok(command) = Self::decode_command(command) {
+        if let Ok(command) = api::decode_command::<A>(command) {
             A::changes(&command, changes);
         }
     }
@@ -335,10 +285,10 @@ impl<A: App> StateMachine for Typed<A> {
     }
 
     fn recognizes_command(&self, command: &[u8]) -> bool {
-        let Ok((version, payload)) = split_version(command) else { return false };
+        let Ok((version, payload)) = api::split_version(command) else { return false };
         // The default `upgrade_command` ignores trailing bytes, so it can accept the start of a foreign command.
         let is_prefix = || skip_value(payload) != Some(&[]) && unpack::<A::Command>(&mut &*payload).is_ok();
-        is_shallow(command) && Self::decode_payload(version, payload).is_ok() && !is_prefix()
+        is_shallow(command) && api::decode_payload::<A>(version, payload).is_ok() && !is_prefix()
     }
 }
 
@@ -412,10 +362,7 @@ mod tests {
 
     fn applied<A: App>(machine: &mut Typed<A>, command: &[u8]) -> Result<u64, Halt> {
         let mut answer = Vec::new();
-        assert_eq!(
-            machine.check(command, Verb::Write).is_some(),
-            Typed::<A>::decode_command(command).is_ok()
-        );
+        assert_eq!(machine.check(command, Verb::Write).is_some(), api::decode_command::<A>(command).is_ok());
         machine.apply(command, At::new(1, 2), &mut answer)?;
         Ok(unpack(&mut &answer[..]).unwrap())
     }

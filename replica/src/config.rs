@@ -313,12 +313,23 @@ impl ClusterConfig {
 
     /// The text of a file that parses to this configuration.
     pub fn to_toml(&self) -> String {
-        file::write(self)
+        let mut group = group::Group::from(self.clone());
+        group.set_durability(self.durability);
+        file::write(&group)
     }
 
-    /// Writes the file.
+    /// Writes the file. [`Group::save`](crate::Group::save) also keeps the settings that only a group has.
     pub fn save(&self, path: &Path) -> Result<(), ConfigError> {
-        std::fs::write(path, self.to_toml())
+        let (mut config, dir) = (self.clone(), path.parent().unwrap_or(path));
+        for file in [&mut config.key_file, &mut config.client_key_file].into_iter().flatten() {
+            // `load` has put the directory in front.
+            if let Ok(written) = file.strip_prefix(dir)
+                && file.is_relative()
+            {
+                *file = written.into();
+            }
+        }
+        std::fs::write(path, config.to_toml())
             .map_err(|source| ConfigError::Write { path: path.to_owned(), source })
     }
 

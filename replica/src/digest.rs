@@ -1,7 +1,7 @@
 //! A fingerprint that replicas compare: same ops applied, same state reached.
 //!
 //! Two halves, because each sees what the other cannot. *history* is a chain over every applied op with its
-//! result: it differs for ever once one op differed, even if the states meet again. *contents* is a sum over
+//! result: once one op differed, it differs until the log restarts it. *contents* is a sum over
 //! the pairs that are stored now: it differs if the same history was applied wrongly. Both are kept up to
 //! date by every op, so reading a digest costs nothing at any size of state.
 //!

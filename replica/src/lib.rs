@@ -15,9 +15,10 @@
 //! | [`Membership`] | membership changes and disaster recovery |
 //! | [`BackupSource`], [`Backup`], [`Builder::restore`] | take, inspect and restore backups |
 //! | [`StateMachine`], [`RawNode`], [`RawClient`] | the byte-level interface, for your own encoding |
-//! | [`DiskStateMachine`], [`RawNode::on_disk`] | state that lives in files, such as an embedded database |
+//! | [`DiskApp`], [`Api`], [`Node::on_disk`], [`DiskStateMachine`] | state that lives in files, such as an embedded database |
 //! | [`testing`] | check determinism and cache invalidation; simulate a cluster with faults |
 
+mod api;
 mod app;
 mod backup;
 #[doc(hidden)]
@@ -38,6 +39,7 @@ mod platform;
 #[cfg(feature = "simulation")]
 #[doc(hidden)]
 pub mod simulate;
+mod state_digest;
 #[doc(hidden)]
 pub mod storage;
 #[cfg(test)]
@@ -47,6 +49,7 @@ pub mod testing;
 pub mod wire;
 
 pub use self::core::status::RoleName;
+pub use api::{Api, Encoding};
 pub use app::{App, Typed, pack, unpack};
 pub use backup::{Backup, BackupError, BackupInfo, BackupSource};
 pub use client::membership::{Change, Member, Membership, MembershipError, Recovery, RecoveryError};
@@ -60,6 +63,7 @@ pub use node::driver::{DriverError, Notice, Remedy};
 pub use node::opening::OpenError;
 pub use node::{Admin, Health, NotSafe, Probes, ReloadError, TransferError};
 pub use node::{Builder, Group, Node, RawNode, Role, StartMode, Startup, Status, Stopped, Watch};
-pub use on_disk::{Batch, DiskStateMachine, MachineError, OnDisk};
+pub use on_disk::{Batch, DiskApp, DiskStateMachine, MachineError, OnDisk, TypedDisk};
+pub use state_digest::{StateDigest, StateHasher};
 pub use storage::StorageError;
 pub use wire::log_report::{LogReport, LogState};

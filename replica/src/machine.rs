@@ -2,16 +2,21 @@
 //! [`App`](crate::App).
 
 use crate::digest::Chain;
+use crate::on_disk::MachineError;
+use crate::state_digest::StateDigest;
 use electrode::endpoint::Rests;
 use std::any::Any;
 use std::fmt;
 use std::io::{self, Read, Write};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex};
 
 /// The default size limit of a write's response. Every member stores the last response of each session.
 pub const ANSWER_BYTES_MAX: usize = 1024;
 /// The most that [`StateMachine::answer_bytes_max`] can allow. Snapshots limit each stored response to a little more.
 pub(crate) const LONG_ANSWER_BYTES_MAX: usize = 1 << 20;
+/// The stack of a thread that runs application code. It is that of a main thread, because serde recurses.
+pub(crate) const STACK_BYTES: usize = 8 << 20;
 
 /// A deterministic state machine whose commands, queries and responses are bytes.
 ///
@@ -25,8 +30,8 @@ pub(crate) const LONG_ANSWER_BYTES_MAX: usize = 1 << 20;
 /// ten leader timeouts, 3 s by default. The methods that classify a request or describe the state, such as
 /// [`Self::check`] and [`Self::stats`], run within the protocol and must take microseconds.
 ///
-/// **Do not panic.** A panic stops this member with an error, but the same command panics on every member and
-/// at every restart.
+/// **Do not panic.** A panic in [`Self::apply`] stops this member with an error, but the same command panics on every member and
+/// at every restart. A panic in a query, a snapshot or the validation of a request fails only that.
 ///
 /// # Examples
 ///
@@ -87,6 +92,27 @@ pub trait StateMachine: Send + 'static {
         self.read(query, answer);
     }
 
+    /// How a node runs a query. Only a [`DiskStateMachine`](crate::DiskStateMachine) can fail.
+    #[doc(hidden)]
+    fn run_query(
+        &self,
+        query: &[u8],
+        time_ms: Option<u64>,
+        answer: &mut Vec<u8>,
+    ) -> Result<(), MachineError> {
+        match time_ms {
+            Some(time_ms) => self.read_at_time(query, time_ms, answer),
+            None => self.read(query, answer),
+        }
+        Ok(())
+    }
+
+    /// Pins the state for the background divergence check, for a machine that keeps no running [`Stats::digest`]. After the first
+    /// `None`, the node does not ask again.
+    fn state_digest(&self) -> Option<StateDigest> {
+        None
+    }
+
     /// Takes a snapshot of the current state, which another thread encodes.
     ///
     /// Requests to this member wait for this call. To keep it short, use persistent maps (the `imbl`
@@ -113,7 +139,7 @@ pub trait StateMachine: Send + 'static {
     }
 
     /// Validates an untrusted request on the leader, before it is logged. Returns whether to treat it as a
-    /// write or a read, or `None` to reject it.
+    /// write or a read, or `None` to reject it. A retry of an applied write gets its original response, whatever this returns.
     #[doc(alias = "validate")]
     fn check(&self, _request: &[u8], asked: Verb) -> Option<Verb> {
         Some(asked)
@@ -224,6 +250,12 @@ pub(crate) fn begin_op(machine: &mut impl StateMachine, at: At) -> bool {
         machine.on_timer(at);
     }
     is_due
+}
+
+/// [`StateMachine::ends_ms`]. After a panic the response counts as expired, which is always safe.
+#[inline]
+pub(crate) fn expiry_ms(machine: &impl StateMachine, query: &[u8]) -> Option<u64> {
+    guarded(|| machine.ends_ms(query)).unwrap_or(Some(0))
 }
 
 /// A command's log position and cluster time, which are the same on every member.
@@ -403,6 +435,17 @@ impl Image {
         }
     }
 
+    /// An image whose encoding reports `error`.
+    pub(crate) fn failed(error: impl ToString) -> Self {
+        let cause = error.to_string();
+        Self::new(0, move |_| Err(io::Error::other(cause.clone())))
+    }
+
+    /// Takes a machine's image. A panic fails only this snapshot.
+    pub(crate) fn of(machine: &(impl StateMachine + ?Sized)) -> Self {
+        guarded(|| machine.image()).unwrap_or_else(Self::failed)
+    }
+
     /// Verifies that the stored snapshot decodes before the log is compacted. If it does not, the member
     /// warns and keeps its log.
     ///
@@ -460,6 +503,19 @@ impl StateMachine for Box<dyn StateMachine> {
 
     fn as_on_disk(&mut self) -> Option<&mut crate::OnDisk> {
         (**self).as_on_disk()
+    }
+
+    fn run_query(
+        &self,
+        query: &[u8],
+        time_ms: Option<u64>,
+        answer: &mut Vec<u8>,
+    ) -> Result<(), MachineError> {
+        (**self).run_query(query, time_ms, answer)
+    }
+
+    fn state_digest(&self) -> Option<StateDigest> {
+        (**self).state_digest()
     }
 
     fn image(&self) -> Image {
@@ -587,6 +643,13 @@ impl<M> fmt::Debug for Maker<M> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Maker")
     }
+}
+
+/// Runs application code, and describes its panic.
+#[inline]
+pub(crate) fn guarded<T>(run: impl FnOnce() -> T) -> Result<T, String> {
+    catch_unwind(AssertUnwindSafe(run))
+        .map_err(|panic| format!("the application panicked: {}", message_of(&*panic)))
 }
 
 /// What a panic of somebody's code said.

@@ -30,7 +30,9 @@ pub(crate) fn unpack_slice<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Resto
 }
 
 #[inline]
-fn decode<'de, T: DeserializeOwned>(reader: impl serde::Deserializer<'de>) -> Result<T, RestoreError> {
+pub(crate) fn decode<'de, T: DeserializeOwned>(
+    reader: impl serde::Deserializer<'de>,
+) -> Result<T, RestoreError> {
     let mut unknown = None;
     let value = serde_ignored::deserialize(reader, |path| {
         unknown.get_or_insert_with(|| path.to_string());

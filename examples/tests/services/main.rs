@@ -45,7 +45,14 @@ impl Cluster {
     fn start(&self, id: usize, flags: &[&str]) {
         let mut command = Command::new(self.program);
         command.current_dir(&self.root).args([".", "--config", "cluster.toml", "--id", &id.to_string()]);
-        self.processes.lock().unwrap()[id] = Some(command.args(flags).spawn().unwrap());
+        self.processes.lock().unwrap()[id] = Some(
+            command
+                .args(flags)
+                // No file can be created there, as on a read-only root.
+                .env("SQLITE_TMPDIR", "/proc")
+                .spawn()
+                .unwrap(),
+        );
         eventually(|| self.request(id, "GET /status", "").ok());
     }
 

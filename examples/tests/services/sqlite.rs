@@ -62,11 +62,14 @@ fn a_statement_that_could_diverge_fails_its_whole_command() {
     let cluster = Cluster::new(PROGRAM);
     sql(&cluster, "execute", json!([["CREATE TABLE t (n DEFAULT CURRENT_TIMESTAMP)"]]));
     assert_eq!(sql(&cluster, "execute", json!([["ALTER TABLE t ADD m AS (1) CHECK (m > 0);"]])), json!([[]]));
+    sql(&cluster, "execute", json!([["CREATE TABLE dated (n CHECK (n < date()))"]]));
     let endless = "WITH RECURSIVE r(n) AS (SELECT 1 UNION ALL SELECT n FROM r) SELECT count(*) FROM r";
     for (statement, cause) in [
         ("INSERT INTO t VALUES (random())", "not deterministic"),
         ("INSERT INTO t DEFAULT VALUES", "not deterministic"),
         ("CREATE TABLE u (n INTEGER PRIMARY KEY AUTOINCREMENT)", "not authorized"),
+        ("CREATE TABLE u (n CHECK (timediff(n)))", "wrong number"),
+        ("INSERT INTO dated VALUES (1)", "not deterministic"),
         ("COMMIT", "not authorized"),
         ("DROP TABLE _batches", "not authorized"),
         ("CREATE TEMP TABLE u (n)", "not authorized"),
@@ -81,6 +84,30 @@ fn a_statement_that_could_diverge_fails_its_whole_command() {
         assert!(sql(&cluster, "query", json!([[query]]))["error"].is_string());
     }
     assert_eq!(on_each_member(&cluster, "SELECT count(*) FROM t"), [0; 3]);
+}
+
+#[test]
+fn a_large_statement_needs_no_temporary_file() {
+    let cluster = Cluster::new(PROGRAM);
+    let sort = json!([["SELECT length(b) FROM (SELECT zeroblob(5e6) b UNION SELECT zeroblob(6e6))"]]);
+    for path in ["execute", "query"] {
+        assert_eq!(sql(&cluster, path, sort.clone()), json!([[[5_000_000], [6_000_000]]]));
+    }
+}
+
+#[test]
+fn a_row_that_only_one_member_has_is_detected() {
+    let cluster = Cluster::new(PROGRAM);
+    sql(&cluster, "execute", json!([["CREATE TABLE t (n)"]]));
+    on_each_member(&cluster, "SELECT count(*) FROM t");
+    let follower = (cluster.leader() + 1) % 3;
+    let file = cluster.path(follower).join("state-0000000000000000/data.sqlite");
+    rusqlite::Connection::open(file).unwrap().execute("INSERT INTO t VALUES (1)", []).unwrap();
+    eventually(|| {
+        BackupSource::group(&cluster.group)
+            .ok()
+            .filter(|source| source.warnings().concat().contains(&format!("[{follower}] have diverged")))
+    });
 }
 
 /// A number from `/proc/PID/FILE`.

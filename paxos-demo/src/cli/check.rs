@@ -68,6 +68,7 @@ pub(super) fn check(args: &CheckArgs) -> Result<(), CheckError> {
         if members == 1 { "" } else { "s" },
         config.durability
     );
+    config.durability_warning().into_iter().for_each(|warning| println!("warning: {warning}"));
     let bound = |id: usize| config.bind_address(id as u8).unwrap_or(config.replicas[id]);
     let endpoint = |id: u8| {
         let mut endpoint = EndpointConfig::new(config.replicas.clone(), ReplicaId(id));

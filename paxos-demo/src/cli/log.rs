@@ -23,8 +23,11 @@ pub enum LogFormat {
 /// From now on this process writes its events down. Whoever reads them may be gone, or have stopped reading: nobody waits for him.
 pub(super) fn begin(format: LogFormat) {
     let [out, err] = [libc::STDOUT_FILENO, libc::STDERR_FILENO].map(|fd| move || Stream { fd, format });
-    let streams =
-        err.with_max_level(Level::WARN).or_else(out).with_filter(|event| *event.level() <= *level());
+    // The program reports the cause of a stop itself, with its own advice.
+    let streams = err
+        .with_max_level(Level::WARN)
+        .or_else(out)
+        .with_filter(|event| *event.level() <= *level() && event.name() != "stopped");
     let lines = tracing_subscriber::fmt().with_writer(streams).with_target(false).log_internal_errors(false);
     // Another one is there already where a test runs several replicas.
     let _ = match format {

@@ -6,7 +6,7 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 
 #[cfg(target_os = "linux")]
 use electrode::fabric::{Fabric, FabricConfig};
-use electrode_replica::Group;
+use electrode_replica::{Durability, Group};
 
 const MEMBERS: u8 = 3;
 #[cfg(target_os = "linux")]
@@ -49,7 +49,7 @@ pub fn three_members() -> Result<(), Box<dyn Error>> {
     #[cfg(target_os = "linux")]
     let fabric = Fabric::new(FabricConfig { hosts: MEMBERS.into(), ..FabricConfig::default() });
     #[cfg(target_os = "linux")]
-    let group = match &fabric {
+    let mut group = match &fabric {
         Ok(fabric) => {
             println!("three virtual hosts with one member each");
             Group::new(1, fabric.hosts().iter().map(|host| (host.addr(), PORT).into()).collect())
@@ -60,7 +60,8 @@ pub fn three_members() -> Result<(), Box<dyn Error>> {
         }
     };
     #[cfg(not(target_os = "linux"))]
-    let group = Group::loopback(MEMBERS)?;
+    let mut group = Group::loopback(MEMBERS)?;
+    group.set_durability(Durability::Memory);
     group.save(&directory.path().join("cluster.toml"))?;
     let mut members = Vec::new();
     for id in 0..MEMBERS {

@@ -11,6 +11,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use super::{App, pack, unpack};
 use crate::core::snapshot::InParts;
 use crate::machine::{Image, message_of};
+use crate::state_digest::StateDigest;
 
 /// How much the applying thread encodes: about a millisecond of work.
 const PREFIX_BYTES: usize = 128 << 10;
@@ -24,6 +25,19 @@ pub(super) fn take<A: App>(state: &A) -> Image {
     image.with_verifier(|_, image| unpack::<A>(image).map(drop))
 }
 
+pub(super) fn digest<A: App>(state: &A) -> StateDigest {
+    let clone = state.clone();
+    let digest = StateDigest::new(A::VERSION, move |hasher| hasher.add(&clone));
+    if !lock(&UNSTABLE_TYPES).contains(&TypeId::of::<A>()) {
+        return digest;
+    }
+    let mut bytes = Vec::new();
+    let hashed = (digest.0.write)(&mut bytes);
+    hashed.map_or_else(StateDigest::failed, |()| {
+        StateDigest(Image::new(A::VERSION, move |out| out.write_all(&bytes)))
+    })
+}
+
 fn encode_now<A: App>(state: &A) -> Image {
     let mut bytes = Vec::new();
     let encoded =
@@ -31,7 +45,7 @@ fn encode_now<A: App>(state: &A) -> Image {
     let length = bytes.len();
     match encoded.unwrap_or_else(|panic| Err(message_of(&*panic))) {
         Ok(()) => Image::new(A::VERSION, move |out| out.write_all(&bytes)).with_bytes(length),
-        Err(reason) => Image::new(A::VERSION, move |_| Err(io::Error::other(reason.clone()))),
+        Err(reason) => Image::failed(reason),
     }
 }
 

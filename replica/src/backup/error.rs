@@ -77,6 +77,9 @@ pub enum BackupError {
     /// Both a restore and a replacement were requested.
     #[error("a replacement fetches the state from its group, so it cannot be restored from a backup")]
     Replacement,
+    /// The application panicked while it loaded or encoded the state.
+    #[error("{0}")]
+    Panicked(String),
     /// A file or socket operation failed.
     #[error("cannot {what}: {source}")]
     Io {

@@ -16,7 +16,7 @@ pub use self::source::BackupSource;
 use crate::core::CLIENT_SESSIONS_MAX;
 use crate::core::service::Service;
 use crate::core::snapshot::encoded::{self, ReadParts, Summary};
-use crate::machine::StateMachine;
+use crate::machine::{StateMachine, guarded};
 use crate::machine_id;
 
 /// Describes a backup.
@@ -101,7 +101,7 @@ impl Backup {
     /// [`BackupError::WrongMachine`] if the backup names another state machine, and [`BackupError::Undecodable`] if `machine` rejects
     /// it or ends up with another digest.
     pub fn load<M: StateMachine>(&self, machine: M) -> Result<M, BackupError> {
-        self.load_service(machine).map(Service::into_machine)
+        guarded(|| self.load_service(machine)).map_err(BackupError::Panicked)?.map(Service::into_machine)
     }
 
     fn load_service<M: StateMachine>(&self, machine: M) -> Result<Service<M>, BackupError> {

@@ -8,7 +8,7 @@ use super::BackupError;
 use crate::core::CLIENT_SESSIONS_MAX;
 use crate::core::service::Service;
 use crate::core::snapshot::Origin;
-use crate::machine::StateMachine;
+use crate::machine::{StateMachine, guarded};
 use crate::storage::Salvaged;
 use crate::wire::batch;
 
@@ -40,7 +40,9 @@ pub(super) fn replay<M: StateMachine>(
         for (op, entry) in (logged.first.0..).map(OpNumber).zip(entries) {
             let entry = entry.map_err(|error| failed(op, error.to_string()))?;
             if op > applied {
-                service.execute(op, time_ms, entry).map_err(|halt| failed(op, halt.0))?;
+                let executed =
+                    guarded(|| service.execute(op, time_ms, entry).map(drop).map_err(|halt| halt.0));
+                executed.unwrap_or_else(Err).map_err(|reason| failed(op, reason))?;
                 applied = op;
             }
         }

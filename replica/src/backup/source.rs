@@ -12,16 +12,16 @@ use electrode::types::{OpNumber, ReplicaId};
 use super::pending::PendingFile;
 use super::replay::replay;
 use super::{Backup, BackupError, BackupInfo};
-use crate::client::copy::stream_state;
+use crate::client::copy::{CopyError, stream_state};
 use crate::client::membership::Membership;
 use crate::client::session::Group;
 use crate::client::socket::open_socket;
 use crate::config::{ClusterConfig, Durability};
 use crate::core::snapshot::encoded::Summary;
 use crate::core::snapshot::{Measured, Snapshot};
-use crate::machine::StateMachine;
+use crate::machine::{StateMachine, guarded};
 use crate::node::process::NodeStatus;
-use crate::node::status_client::{ANSWER_TIMEOUT, StatusClient, backup_donor};
+use crate::node::status_client::{ANSWER_TIMEOUT, StatusClient, backup_donor, backup_donors};
 use crate::{machine_id, storage};
 
 /// How long to wait for the members' current addresses. Release 0.1.0 never reports them.
@@ -42,6 +42,8 @@ const DISCOVERY_TIMEOUT: Duration = Duration::from_millis(200);
 /// ```
 pub struct BackupSource {
     member: u8,
+    /// The members to try next, from the last one, if that one cannot encode its state.
+    fallbacks: Vec<ReplicaId>,
     state: State,
     warnings: Vec<String>,
     progress: Box<dyn FnMut(u64, u64) + Send>,
@@ -66,9 +68,13 @@ impl BackupSource {
     }
 
     pub(crate) fn of_group(group: Group) -> Result<Self, BackupError> {
-        let (member, oldest) =
-            backup_donor(&statuses(&group)?, group.voters()).ok_or(BackupError::NoLeader)?;
-        Self::remote(group, member.0, oldest, Vec::new())
+        let statuses = statuses(&group)?;
+        let (member, oldest) = backup_donor(&statuses, group.voters()).ok_or(BackupError::NoLeader)?;
+        let fallbacks = backup_donors(&statuses).into_iter().filter(|other| *other != member).collect();
+        Ok(Self {
+            fallbacks,
+            ..Self::remote(group, member.0, oldest, divergence(&statuses).into_iter().collect())?
+        })
     }
 
     /// Selects what the running member `id` has applied, even if the group has no quorum. **Acknowledged writes may be missing.**
@@ -78,7 +84,9 @@ impl BackupSource {
     /// Fails if the member does not exist, does not respond or has applied nothing.
     pub fn member(config: &crate::Group, id: u8) -> Result<Self, BackupError> {
         let group = discover(config)?;
-        let status = statuses(&group)?.into_iter().nth(id.into()).ok_or(BackupError::NoSuchMember(id))?;
+        let statuses = statuses(&group)?;
+        let divergence = divergence(&statuses);
+        let status = statuses.into_iter().nth(id.into()).ok_or(BackupError::NoSuchMember(id))?;
         let status = status.ok_or(BackupError::Unreachable(id))?.replica;
         let (applied, last_op) = (status.applied, status.last_op);
         if applied == OpNumber(0) && last_op > applied {
@@ -89,7 +97,7 @@ impl BackupSource {
              may have missed others",
             last_op.0.saturating_sub(applied.0)
         );
-        Self::remote(group, id, applied, vec![warning])
+        Self::remote(group, id, applied, [warning].into_iter().chain(divergence).collect())
     }
 
     /// Replays the data directory of the stopped member `id` into a new `machine`, up to the first damage. The directory is only read.
@@ -113,11 +121,12 @@ impl BackupSource {
         let mode = if config.durability == Durability::Memory { Durability::Disk } else { config.durability };
         let storage::Contents { snapshot, log, warnings } =
             storage::read(dir.as_ref(), kernel_logs, mode, ReplicaId(id), config.config_hash())?;
-        storage::check_machine(dir.as_ref(), &machine, &log)?;
+        guarded(|| storage::check_machine(dir.as_ref(), &machine, &log)).map_err(BackupError::Panicked)??;
         if snapshot.is_none() && log.is_empty() && !warnings.is_empty() {
             return Err(BackupError::Replay { op: 1, reason: warnings.join("; ") });
         }
-        let (service, op) = replay(machine, dir.as_ref(), (snapshot, log))?;
+        let (service, op) =
+            guarded(|| replay(machine, dir.as_ref(), (snapshot, log))).map_err(BackupError::Panicked)??;
         let snapshot = Box::new(service.snapshot(op));
         Ok(Self::new(id, State::Replayed { snapshot, _machine: Box::new(service.into_machine()) }, warnings))
     }
@@ -136,7 +145,7 @@ impl BackupSource {
     }
 
     fn new(member: u8, state: State, warnings: Vec<String>) -> Self {
-        Self { member, state, warnings, progress: Box::new(|_, _| ()) }
+        Self { member, fallbacks: Vec::new(), state, warnings, progress: Box::new(|_, _| ()) }
     }
 
     /// Returns the index of the member that supplies the state.
@@ -144,7 +153,7 @@ impl BackupSource {
         self.member
     }
 
-    /// Returns the known reasons why the backup may lack acknowledged writes.
+    /// Returns the known reasons why the backup may lack acknowledged writes, or hold a diverged state.
     pub fn warnings(&self) -> &[String] {
         &self.warnings
     }
@@ -205,19 +214,29 @@ impl BackupSource {
         Ok(BackupInfo::of(summary))
     }
 
-    /// Returns `None` if the member has moved on to a later snapshot.
+    /// Returns `None` if the transfer has to start again.
     fn write(&mut self, out: &mut dyn Write) -> Result<Option<Summary>, BackupError> {
         let progress = &mut *self.progress;
         match &self.state {
-            State::Remote { socket, group, oldest } => {
-                stream_state(socket, group, self.member.into(), *oldest, out, |at| {
+            State::Remote { socket, group, oldest } => loop {
+                let mut has_begun = false;
+                let result = stream_state(socket, group, self.member.into(), *oldest, out, |at| {
+                    has_begun = true;
                     progress(at.bytes, at.total_bytes)
-                })
-                .map_err(BackupError::Transfer)
-            }
-            State::Replayed { snapshot, .. } => {
-                encode(snapshot, out, progress).map(Some).map_err(BackupError::io("write the backup"))
-            }
+                });
+                let has_failed = matches!(result, Err(CopyError::NotWritten(_) | CopyError::Silent(_)));
+                let Some(next) = self.fallbacks.pop_if(|_| has_failed) else {
+                    return result.map_err(BackupError::Transfer);
+                };
+                self.member = next.0;
+                if has_begun {
+                    return Ok(None);
+                }
+            },
+            State::Replayed { snapshot, .. } => guarded(|| encode(snapshot, out, progress))
+                .map_err(BackupError::Panicked)?
+                .map(Some)
+                .map_err(BackupError::io("write the backup")),
         }
     }
 }
@@ -233,6 +252,16 @@ fn discover(config: &ClusterConfig) -> Result<Group, BackupError> {
     let mut members = Membership::connect(config).map_err(BackupError::io("connect to the group"))?;
     members.list_within(DISCOVERY_TIMEOUT).map_err(BackupError::io("query the replicas"))?;
     Ok(members.group().clone())
+}
+
+fn divergence(statuses: &[Option<NodeStatus>]) -> Option<String> {
+    let replicas = statuses.iter().flatten().map(|status| &status.replica);
+    let diverged: Vec<u8> = replicas.filter_map(|replica| replica.diverged.map(|_| replica.id.0)).collect();
+    (!diverged.is_empty()).then(|| {
+        format!(
+            "replicas {diverged:?} have diverged from their leader, so the backup may hold the wrong state"
+        )
+    })
 }
 
 fn statuses(group: &Group) -> Result<Vec<Option<NodeStatus>>, BackupError> {

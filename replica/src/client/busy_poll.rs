@@ -117,8 +117,7 @@ mod tests {
         let mut consumer = Consumer::new(2).unwrap();
         let queue = consumer.queue.clone();
         queue.busy_poll.set_slice(Duration::from_secs(60));
-        let mut other =
-            pollster::block_on(queue.enqueue(Verb::Write, Vec::new(), Mode::Independent)).unwrap();
+        let mut other = queue.enqueue(Verb::Write, Vec::new(), Mode::Independent, None).unwrap();
         let mut call = pin!(queue.clone().submit(Verb::Write, Vec::new(), None));
         assert!(call.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
         let mut answered: Vec<_> = consumer.take().0.zip([Ok(vec![1]), Ok(vec![2])]).collect();

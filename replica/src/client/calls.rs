@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 
 use electrode::abi::HEADER_BYTES;
 
-use super::busy_poll::BusyPoll;
 use super::handout::{Answer, hand_out};
 use super::packets::Packets;
-use super::queue::{Mode, Request, lock};
-use super::session::{CommandTooLong, Group, Session, Step};
+use super::queue::{Mode, Request, lock, not_started};
+use super::session::{CommandTooLong, Group, RequestError, Session, Step};
+use super::waiting::Waiting;
 use super::{Reason, WriteError};
 use crate::machine::Verb;
 use crate::wire::message::{ClientReply, Conditions, Packet, ReplyStatus, TAG_HAVE};
@@ -39,9 +39,13 @@ pub(crate) struct Calls {
     group: Group,
     lines: Vec<Line>,
     free: Vec<usize>,
+    requests_max: usize,
+    waiting: Waiting,
     by_session: HashMap<u64, usize, ahash::RandomState>,
     /// Whom new requests ask first.
     target: usize,
+    /// The member in this process.
+    pub in_process: Option<usize>,
     /// When a line has to be looked at, at the earliest.
     look_at: Option<Instant>,
     /// What is to leave, each packet for a member.
@@ -51,13 +55,16 @@ pub(crate) struct Calls {
 }
 
 impl Calls {
-    pub fn new(group: Group, target: usize) -> Self {
+    pub fn new(group: Group, target: usize, requests_max: usize) -> Self {
         Self {
             group,
             lines: Vec::new(),
             free: Vec::new(),
+            requests_max: requests_max.max(1),
+            waiting: Waiting::default(),
             by_session: HashMap::default(),
             target,
+            in_process: None,
             look_at: None,
             outgoing: Packets::default(),
             answered: Vec::new(),
@@ -66,16 +73,43 @@ impl Calls {
 
     /// When [`Self::on_time`] has something to do.
     pub fn deadline(&self) -> Option<Instant> {
-        self.look_at
+        let Some(since) = self.waiting.since() else { return self.look_at };
+        let at = if self.has_room() { since } else { since + self.wait_max() };
+        Some(self.look_at.map_or(at, |look_at| look_at.min(at)))
     }
 
-    /// Begins a call.
+    fn has_room(&self) -> bool {
+        self.lines.len() - self.free.len() < self.requests_max
+    }
+
+    /// Sending a write just before its deadline would only make its outcome unknown.
+    fn wait_max(&self) -> Duration {
+        self.group.timeout() - self.group.retry().min(self.group.timeout() / 4)
+    }
+
+    /// Starts a call, now or after those that came before it.
     pub fn begin(&mut self, call: Request, now: Instant) {
-        let is_ordered = matches!(call.mode, Mode::Ordered(..));
-        if call.answer.is_closed() && !is_ordered {
-            // Whoever asked is gone, and nothing was sent.
-            return;
+        if self.has_room() && self.waiting.since().is_none() {
+            self.start(call, now)
+        } else {
+            self.waiting.push(call, now)
         }
+    }
+
+    fn start_waiting(&mut self, now: Instant, may_send: bool) {
+        while let Some(since) = self.waiting.since()
+            && (may_send && self.has_room() || now >= since + self.wait_max())
+            && let Some(call) = self.waiting.pop()
+        {
+            self.start(call, now);
+        }
+    }
+
+    fn start(&mut self, call: Request, now: Instant) {
+        if call.is_abandoned() || matches!(call.mode, Mode::Turn) {
+            return self.answered.push((call, Ok(Vec::new())));
+        }
+        let is_ordered = matches!(call.mode, Mode::Ordered(..));
         let queued = call.queued_at.map_or(Duration::ZERO, |at| now.saturating_duration_since(at));
         if let Some(reason) = self.refusal(&call, queued) {
             if let Mode::Ordered(sequence, _) = &call.mode {
@@ -107,7 +141,7 @@ impl Calls {
         if let Mode::Ticket(ticket) = call.mode {
             line.session = Session::of_ticket(ticket).with_discovery().timed_like(&line.session);
         }
-        line.session.queued = queued;
+        (line.session.queued, line.session.in_process) = (queued, self.in_process);
         line.session.headroom = if is_ordered { Conditions::BYTES } else { 0 };
         line.session.set_target(self.target);
         line.session.begin_as(&self.group, call.verb, &call.bytes, now);
@@ -123,10 +157,7 @@ impl Calls {
         if matches!(&call.mode, Mode::Ordered(sequence, _) if lock(sequence).has_failed) {
             return Some(Reason::EarlierWriteFailed);
         }
-        // Sending a write just before its deadline would only make its outcome unknown.
-        let timeout = self.group.timeout();
-        (!queued.is_zero() && queued + self.group.retry().min(timeout / 4) >= timeout)
-            .then_some(Reason::NotServed(QUEUED_TOO_LONG))
+        (call.queued_at.is_some() && queued >= self.wait_max()).then_some(Reason::NotServed(QUEUED_TOO_LONG))
     }
 
     fn conditions(&self, line: &Line) -> Option<Conditions> {
@@ -178,6 +209,7 @@ impl Calls {
         };
         let Some(&index) = self.by_session.get(&session) else { return false };
         let Line { session, call, is_applied, .. } = &mut self.lines[index];
+        let mut read_failure = None;
         if let (Packet::Reply(reply), Some(call)) = (packet, call)
             && reply.request == session.request()
         {
@@ -192,6 +224,9 @@ impl Calls {
                     self.finish(index, Err(WriteError::NotApplied(Reason::Fenced)));
                     return true;
                 }
+                (_, ReplyStatus::BadRequest) => {
+                    read_failure = reply.result.strip_prefix(ClientReply::READ_FAILED);
+                }
                 _ => {}
             }
         }
@@ -203,13 +238,18 @@ impl Calls {
                 let answer = session.take_result(packet);
                 self.finish(index, Ok(answer));
             }
-            Step::Failed(error) => self.finish(index, Err(error.into())),
+            Step::Failed(error) => {
+                let reason =
+                    read_failure.map(|cause| Reason::ReadFailed(String::from_utf8_lossy(cause).into()));
+                self.finish(index, Err(reason.map_or(error.into(), WriteError::NotApplied)))
+            }
         }
         true
     }
 
     /// Time passed.
     pub fn on_time(&mut self, now: Instant) {
+        self.start_waiting(now, true);
         if self.look_at.is_none_or(|at| now < at) {
             return;
         }
@@ -219,11 +259,34 @@ impl Calls {
                 match self.lines[index].session.on_time(&self.group, now) {
                     Step::Send => self.send(index),
                     Step::Wait(at) => self.look_again(at),
-                    Step::Failed(error) => self.finish(index, Err(error.into())),
+                    Step::Failed(error) => self.time_out(index, error),
                     Step::Done => unreachable!("only an answer completes a request"),
                 }
             }
         }
+    }
+
+    /// Fails the calls whose time is up, and sends nothing.
+    pub fn expire(&mut self, new: impl IntoIterator<Item = Request>, now: Instant) {
+        new.into_iter().for_each(|call| self.waiting.push(call, now));
+        self.start_waiting(now, false);
+        for index in 0..self.lines.len() {
+            let Line { session, call, .. } = &mut self.lines[index];
+            if call.is_some()
+                && now >= session.deadline(&self.group)
+                && let Step::Failed(error) = session.on_time(&self.group, now)
+            {
+                self.time_out(index, error);
+            }
+        }
+    }
+
+    fn time_out(&mut self, index: usize, error: RequestError) {
+        let error = match (error, self.lines[index].session.refusal()) {
+            (RequestError::Unknown { .. }, Some(reason)) => WriteError::Unknown(Reason::NotServed(reason)),
+            (error, _) => error.into(),
+        };
+        self.finish(index, Err(error));
     }
 
     /// `leader` leads now: whatever waits asks it at once.
@@ -258,7 +321,7 @@ impl Calls {
         let has_failed = answer.is_err() && !is_applied;
         let (predecessor, successor) = (line.predecessor.take(), line.successor.take());
         let ends_session = match &call.mode {
-            Mode::Independent => false,
+            Mode::Independent | Mode::Turn => false,
             // That session is its caller's.
             Mode::Ticket(_) => true,
             Mode::Ordered(sequence, _) => {
@@ -294,18 +357,21 @@ impl Calls {
         }
     }
 
-    /// Passes the responses to a caller that busy-polls, if there is one.
-    pub fn offer_to(&mut self, busy_poll: &BusyPoll) {
-        busy_poll.offer(&mut self.answered);
-    }
-
     /// Wakes whoever has an answer.
     pub fn wake_callers(&mut self) {
         hand_out(&mut self.answered);
     }
 
+    /// Takes the responses, for a caller that must unlock the calls before it wakes anybody.
+    pub fn swap_answered(&mut self, empty: &mut Vec<(Request, Answer)>) {
+        std::mem::swap(&mut self.answered, empty);
+    }
+
     /// Nothing more will be sent or heard: every call under way ends, and says what is known of it.
     pub fn stop(&mut self, reason: &str) {
+        while let Some(call) = self.waiting.pop() {
+            self.answered.push((call, Err(not_started(reason))));
+        }
         for index in 0..self.lines.len() {
             let Line { session, call, .. } = &self.lines[index];
             if let Some(call) = call {
@@ -332,18 +398,12 @@ mod tests {
     fn queueing_counts_towards_the_timeout() {
         let group = Group::new(&crate::Group::loopback(3).unwrap());
         for (queued, is_sent) in [(group.timeout() / 2, true), (group.timeout(), false)] {
-            let (mut calls, mut consumer) = (Calls::new(group.clone(), 0), Consumer::new(1).unwrap());
+            let (mut calls, mut consumer) = (Calls::new(group.clone(), 0, 1), Consumer::new(1).unwrap());
             let mut context = Context::from_waker(Waker::noop());
-            let [mut first, mut second] =
-                [1, 2].map(|n| Box::pin(consumer.queue.clone().submit(Verb::Write, vec![n], None)));
-            assert!(
-                first.as_mut().poll(&mut context).is_pending()
-                    && second.as_mut().poll(&mut context).is_pending()
-            );
-            assert_eq!(consumer.take().0.count(), 1);
-            assert!(second.as_mut().poll(&mut context).is_pending());
-            let request = consumer.take().0.next().unwrap();
-            let start = request.queued_at.unwrap();
+            let mut call = Box::pin(consumer.queue.clone().submit(Verb::Write, vec![1], None));
+            assert!(call.as_mut().poll(&mut context).is_pending());
+            let mut request = consumer.take().0.next().unwrap();
+            let start = *request.queued_at.insert(Instant::now());
             calls.begin(request, start + queued);
             while let Some(now) = calls.deadline() {
                 assert!(now <= start + group.timeout());
@@ -355,7 +415,7 @@ mod tests {
                 true => WriteError::Unknown(Reason::TimedOut { waited_ms: 5000 }),
                 false => WriteError::NotApplied(Reason::NotServed(QUEUED_TOO_LONG)),
             };
-            assert_eq!(pollster::block_on(second), Err(expected));
+            assert_eq!(pollster::block_on(call), Err(expected));
         }
     }
 
@@ -363,8 +423,9 @@ mod tests {
     #[test]
     fn the_session_of_a_refused_ordered_write_is_not_reused() {
         let (mut calls, now) =
-            (Calls::new(Group::new(&crate::Group::loopback(3).unwrap()), 0), Instant::now());
+            (Calls::new(Group::new(&crate::Group::loopback(3).unwrap()), 0, 2), Instant::now());
         let mut consumer = Consumer::new(2).unwrap();
+        calls.in_process = Some(0);
         let writer = crate::Writer::raw(&consumer.queue);
         let sent = [1, 2].map(|n| writer.send(vec![n]).wait().unwrap());
         consumer.take().0.for_each(|request| calls.begin(request, now));
@@ -382,7 +443,7 @@ mod tests {
     #[test]
     fn a_ticket_that_is_used_again_hears_its_answer() {
         let group = Group::new(&crate::Group::loopback(3).unwrap());
-        let (mut calls, now) = (Calls::new(group, 0), Instant::now());
+        let (mut calls, now) = (Calls::new(group, 0, 10), Instant::now());
         let mut consumer = Consumer::new(10).unwrap();
         let ticket = Ticket { session: 7, number: 1 };
         let mut begin = |calls: &mut Calls, ticket| {

@@ -34,7 +34,7 @@ pub enum CopyError {
          lost its state"
     )]
     Silent(usize),
-    /// It says "wait", and nothing comes.
+    /// Its state machine fails or hangs.
     #[error("replica {0} cannot encode a snapshot: check its log")]
     NotWritten(usize),
     /// The socket, or the file.
@@ -101,6 +101,9 @@ pub(crate) fn stream_state(
         if let Some(Packet::Copy(part)) = group.parse(group.decrypt(&mut buffer[..length]))
             && part.nonce == copy.nonce
         {
+            if part == CopyPart::refusal(copy.nonce) {
+                return Err(CopyError::NotWritten(member));
+            }
             if copy.is_superseded_by(&part) {
                 return Ok(None);
             }

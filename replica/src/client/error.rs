@@ -56,11 +56,11 @@ pub enum Reason {
     /// The request cannot be serialised.
     #[error("the request cannot be encoded: {0}")]
     Unwritable(String),
-    /// The leader runs a different release or application and cannot decode the request, or the query
-    /// panicked.
+    /// The leader runs a different release or application and cannot decode the request, or the
+    /// application refused it or panicked.
     #[error(
         "the leader rejected the request: it cannot decode it (different application version?), or the \
-         query panicked"
+         application refused it or panicked"
     )]
     Refused,
     /// The state has reached a member's size limit, and the command could grow it.
@@ -105,6 +105,9 @@ pub enum Reason {
     /// An earlier write of the same [`Writer`](crate::Writer) was not applied, or its outcome is unknown.
     #[error("an earlier write of this writer failed: create a new writer to continue")]
     EarlierWriteFailed,
+    /// A state machine on disk returned an error for the query, and no other member could take over.
+    #[error("the read failed: {0}")]
+    ReadFailed(String),
 }
 
 impl From<RequestError> for WriteError {

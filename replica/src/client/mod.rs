@@ -16,6 +16,7 @@ pub mod session;
 pub mod socket;
 mod ticket;
 pub(crate) mod verbs;
+mod waiting;
 mod writer;
 
 pub use call::Call;

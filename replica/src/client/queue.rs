@@ -7,7 +7,7 @@ use std::thread::{JoinHandle, ThreadId};
 use std::time::Instant;
 
 use electrode::types::View;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::sync::oneshot;
 
 use super::bell::{Bell, Listener};
 use super::busy_poll::BusyPoll;
@@ -43,6 +43,8 @@ pub(crate) enum Mode {
     Ticket(Ticket),
     /// The next write of a sequence, with the view that fences it.
     Ordered(SharedSequence, Option<View>),
+    /// Sends nothing, and completes when a request in its place would start.
+    Turn,
 }
 
 /// A request for which the consumer runs the session.
@@ -51,11 +53,18 @@ pub(crate) struct Request {
     pub verb: Verb,
     pub bytes: Vec<u8>,
     pub mode: Mode,
-    /// Since when it waited for a permit, if it had to.
+    /// Since when it has waited for other requests, if it had to.
     pub queued_at: Option<Instant>,
     pub answer: oneshot::Sender<Handed>,
     /// Held until the request completes, even if its caller has gone.
-    _permit: OwnedSemaphorePermit,
+    _counted: Arc<()>,
+}
+
+impl Request {
+    /// Whether nobody needs it any more. An ordered write is part of its sequence even without a caller.
+    pub fn is_abandoned(&self) -> bool {
+        self.answer.is_closed() && !matches!(self.mode, Mode::Ordered(..))
+    }
 }
 
 #[derive(Debug, Default)]
@@ -72,7 +81,9 @@ pub(crate) struct Pending {
 #[derive(Debug)]
 pub(crate) struct Queue {
     pending: Mutex<Pending>,
-    permits: Arc<Semaphore>,
+    /// Each request that has not completed holds a clone.
+    counter: Arc<()>,
+    requests_max: usize,
     pub bell: Bell,
     pub busy_poll: BusyPoll,
 }
@@ -99,30 +110,41 @@ impl Queue {
         bytes: Vec<u8>,
         ticket: Option<Ticket>,
     ) -> Result<Vec<u8>, WriteError> {
-        let completion = self.enqueue(verb, bytes, ticket.map_or(Mode::Independent, Mode::Ticket)).await?;
+        let completion = self.enqueue(verb, bytes, ticket.map_or(Mode::Independent, Mode::Ticket), None)?;
         self.response(completion).await
     }
 
-    /// Waits for a permit and passes a request to the consumer.
-    ///
-    /// The wait needs no timer. Permits are granted in order, and all requests ahead of this one time out before it does.
-    pub async fn enqueue(
+    /// For backpressure, waits until the earlier requests have started, and returns since when it had to wait. It reserves nothing,
+    /// because the caller may never poll it again.
+    pub async fn wait_for_turn(&self) -> Result<Option<Instant>, WriteError> {
+        if Arc::strong_count(&self.counter) <= self.requests_max {
+            return Ok(None);
+        }
+        let since = Instant::now();
+        // The caller's request reports a timeout or a stop.
+        let _ = self.enqueue(Verb::Write, Vec::new(), Mode::Turn, None)?.await;
+        Ok(Some(since))
+    }
+
+    /// Passes a request to the consumer, which completes it whether or not its caller is polled.
+    pub fn enqueue(
         &self,
         verb: Verb,
         bytes: Vec<u8>,
         mode: Mode,
+        queued_at: Option<Instant>,
     ) -> Result<oneshot::Receiver<Handed>, WriteError> {
-        let permits = || Arc::clone(&self.permits);
-        let (queued_at, permit) = match permits().try_acquire_owned() {
-            Ok(permit) => (None, permit),
-            Err(_) => (Some(Instant::now()), permits().acquire_owned().await.expect("it is never closed")),
-        };
         let (answer, completion) = oneshot::channel();
         match &mut *self.pending() {
             Pending { closed: Some(reason), .. } => return Err(not_started(reason)),
-            open => {
-                open.requests.push_back(Request { verb, bytes, mode, queued_at, answer, _permit: permit })
-            }
+            open => open.requests.push_back(Request {
+                verb,
+                bytes,
+                mode,
+                queued_at,
+                answer,
+                _counted: Arc::clone(&self.counter),
+            }),
         }
         self.bell.ring();
         Ok(completion)
@@ -142,13 +164,26 @@ impl Queue {
         answer
     }
 
+    /// Takes all queued requests, in place of a consumer that is blocked.
+    pub fn steal(&self) -> VecDeque<Request> {
+        std::mem::take(&mut self.pending().requests)
+    }
+
+    /// Fails the queued requests and all later ones.
+    pub fn close(&self, reason: &str) {
+        self.pending().closed.get_or_insert_with(|| reason.to_owned());
+        for request in self.steal() {
+            let _ = request.answer.send((Err(not_started(reason)), None));
+        }
+    }
+
     /// Submits a linearizable read.
     pub async fn read(self: Arc<Self>, query: Vec<u8>) -> Result<Vec<u8>, Reason> {
         self.submit(Verb::Read, query, None).await.map_err(WriteError::into_reason)
     }
 }
 
-fn not_started(reason: &str) -> WriteError {
+pub(super) fn not_started(reason: &str) -> WriteError {
     WriteError::NotApplied(Reason::Stopped(reason.to_owned()))
 }
 
@@ -162,12 +197,12 @@ pub(crate) struct Consumer {
 }
 
 impl Consumer {
-    /// Creates a queue that admits `requests_max` requests at a time. Further callers wait.
+    /// Creates a queue whose writers wait while it has `requests_max` requests.
     pub fn new(requests_max: usize) -> io::Result<Self> {
-        let permits = Arc::new(Semaphore::new(requests_max.clamp(1, Semaphore::MAX_PERMITS)));
         let queue = Arc::new(Queue {
             pending: Mutex::default(),
-            permits,
+            counter: Arc::default(),
+            requests_max,
             bell: Bell::new()?,
             busy_poll: BusyPoll::new(),
         });
@@ -194,20 +229,11 @@ impl Consumer {
     pub fn unpark(&mut self) {
         self.listener.disarm(&self.queue.bell);
     }
-
-    /// Fails the queued requests and all later ones.
-    pub fn close(&self, reason: &str) {
-        self.queue.pending().closed.get_or_insert_with(|| reason.to_owned());
-        let queued = std::mem::take(&mut self.queue.pending().requests);
-        for request in queued {
-            let _ = request.answer.send((Err(not_started(reason)), None));
-        }
-    }
 }
 
 impl Drop for Consumer {
     fn drop(&mut self) {
-        self.close(THREAD_ENDED);
+        self.queue.close(THREAD_ENDED);
     }
 }
 

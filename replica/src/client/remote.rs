@@ -17,7 +17,7 @@ use super::rows::Rows;
 use super::session::Group as Members;
 use super::socket::{is_passing, open_socket};
 use super::{Call, Reason, Ticket, WriteError, Writer, verbs};
-use crate::app::App;
+use crate::api::Api;
 use crate::config::group::Group;
 use crate::machine::Verb;
 
@@ -26,7 +26,7 @@ const REQUESTS_MAX: usize = 1024;
 /// Datagrams that are received between two polls of the queue.
 const BURST: usize = 64;
 
-/// A client of a replicated [`App`], for processes that do not run a [`Node`](crate::Node).
+/// A client of a replicated [`App`](crate::App) or [`DiskApp`](crate::DiskApp), for processes that do not run a [`Node`](crate::Node).
 ///
 /// The handle can be cloned and shared. Dropping the last one stops its background thread.
 ///
@@ -66,7 +66,7 @@ impl<A> fmt::Debug for Client<A> {
     }
 }
 
-impl<A: App> Client<A> {
+impl<A: Api> Client<A> {
     /// Opens a socket and starts the client's thread. It does not contact the group yet.
     ///
     /// # Errors
@@ -87,7 +87,7 @@ impl<A: App> Client<A> {
     ///
     /// If the [`Call`] is dropped after its first poll, the command may still be applied, at most once.
     #[doc(alias = "propose")]
-    pub fn write(&self, command: A::Command) -> Call<A::Answer, WriteError> {
+    pub fn write(&self, command: A::Command) -> Call<A::Response, WriteError> {
         verbs::write::<A>(&self.raw.0.queue, &command, None)
     }
 
@@ -102,7 +102,7 @@ impl<A: App> Client<A> {
     /// # Cancel safety
     ///
     /// After dropping the call, retry with the same ticket and command to learn the outcome.
-    pub fn write_as(&self, ticket: Ticket, command: A::Command) -> Call<A::Answer, WriteError> {
+    pub fn write_as(&self, ticket: Ticket, command: A::Command) -> Call<A::Response, WriteError> {
         verbs::write::<A>(&self.raw.0.queue, &command, Some(ticket))
     }
 
@@ -116,7 +116,7 @@ impl<A: App> Client<A> {
     }
 
     /// Returns a new [`Writer`], for writes that are ordered, are fenced by view, or report their op.
-    pub fn writer(&self) -> Writer<A::Command, A::Answer> {
+    pub fn writer(&self) -> Writer<A::Command, A::Response> {
         self.raw.writer().typed::<A>()
     }
 
@@ -128,7 +128,7 @@ impl<A: App> Client<A> {
     /// Returns the [`Reason`], such as a timeout or a rejected query. It is always safe to retry or cancel a
     /// read.
     #[doc(alias = "linearizable", alias = "ReadIndex")]
-    pub fn read(&self, query: A::Query) -> Call<A::Answer, Reason> {
+    pub fn read(&self, query: A::Query) -> Call<A::Response, Reason> {
         verbs::read::<A, _>(&query, |query| self.raw.0.queue.clone().read(query))
     }
 }
@@ -166,7 +166,7 @@ impl RawClient {
         let queue = Arc::clone(&consumer.queue);
         let stop = Arc::new(AtomicBool::new(false));
         let line = Line {
-            calls: Calls::new(members.clone().without_key(), 0),
+            calls: Calls::new(members.clone().without_key(), 0, REQUESTS_MAX),
             rows: Rows::default(),
             group: members,
             socket,
@@ -275,7 +275,7 @@ impl Line {
             }
             self.consumer.unpark();
         };
-        self.consumer.close(&reason);
+        self.consumer.queue.close(&reason);
         self.calls.stop(&reason);
     }
 

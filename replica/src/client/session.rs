@@ -23,6 +23,7 @@ mod download;
 mod error;
 mod flow;
 mod group;
+mod refusal;
 mod timer;
 mod transfer;
 mod upload;
@@ -34,11 +35,13 @@ use std::time::{Duration, Instant};
 use self::copies::Copies;
 use self::discovery::Discovery;
 use self::download::{Download, Prefix};
+use self::refusal::Cancelling;
 use self::timer::ResponseTime;
 use self::upload::Upload;
 use super::Ticket;
 use super::packets::Packets;
 use crate::machine::Verb;
+use crate::wire::cancellation::Cancellation;
 use crate::wire::message::{ClientRequest, LOCAL, Packet, READ, WINDOW_PARTS, part_bytes_max};
 use electrode::abi::HEADER_BYTES;
 use electrode::types::View;
@@ -96,6 +99,8 @@ pub struct Session<C = ()> {
     left: Option<usize>,
     /// The member that is reached without a network.
     near: Option<usize>,
+    /// Like `near`, but without its longer packets.
+    pub(super) in_process: Option<usize>,
     /// Whom the request under way went to last.
     asked: usize,
     /// Whom it went to first.
@@ -130,6 +135,7 @@ pub struct Session<C = ()> {
     /// When a request that fits a datagram is repeated to the same member before the first retry.
     probe_at: Option<Instant>,
     copies: Copies,
+    cancelling: Option<Box<Cancelling>>,
     /// Sends since there was progress, whole or not.
     tries: u32,
     /// Times that it was sent on at once to somebody who was said to lead.
@@ -180,6 +186,8 @@ impl<C> Session<C> {
             first_asked: target,
             left: None,
             near: None,
+            in_process: None,
+            cancelling: None,
             packet: Vec::new(),
             sealed: Vec::new(),
             must_stay_local: false,
@@ -197,7 +205,7 @@ impl<C> Session<C> {
             response_times: Default::default(),
             waits_since: None,
             probe_at: None,
-            copies: Copies::none(now),
+            copies: Copies::default(),
             tries: 0,
             redirects: 0,
             asked: target,
@@ -255,6 +263,9 @@ impl<C> Session<C> {
         let single = match self.query() {
             Some((_, query)) => Some(&query[..]),
             None if self.must_stay_local && !self.is_near() && self.download.is_none() => Some(&[][..]),
+            None if self.cancelling.is_some() && self.download.is_none() => {
+                self.cancelling.as_ref().map(|it| &it.datagram[..])
+            }
             None if self.upload.is_some() || self.download.is_some() => None,
             None => Some(if self.sealed.is_empty() { &self.packet[..] } else { &self.sealed[..] }),
         };
@@ -317,6 +328,11 @@ impl<C> Session<C> {
         self.copies.sent()
     }
 
+    /// Why the last request was refused, if all its copies were.
+    pub(super) fn refusal(&self) -> Option<&'static str> {
+        (!self.copies.is_open()).then_some(self.reason)
+    }
+
     /// Begins a request: send [`Session::packets`] next.
     ///
     /// # Panics
@@ -345,7 +361,7 @@ impl<C> Session<C> {
         self.retry = if is_near { group.retry() } else { response_time.retry(group) };
         self.pause = self.retry;
         self.resend_at = now + self.pause;
-        self.copies = Copies::none(now);
+        self.copies = Copies::default();
         (self.tries, self.redirects) = (1, 0);
         self.is_forgotten = false;
         self.reason = "no response";
@@ -364,7 +380,7 @@ impl<C> Session<C> {
                 (self.pause, self.resend_at) = (self.retry, now + self.retry);
             }
         }
-        if !self.queued.is_zero() {
+        if self.queued + self.pause > group.timeout() {
             self.postpone_retry(group, now);
         }
         self.write_packets(group, now);
@@ -398,7 +414,7 @@ impl<C> Session<C> {
     }
 
     fn schedule_probe(&mut self, group: &Group, at: Instant) {
-        self.probe_at = (at < self.resend_at && at + group.linger() <= self.deadline(group)).then_some(at);
+        self.probe_at = (at < self.resend_at && at + group.retry() <= self.deadline(group)).then_some(at);
     }
 
     /// Writes what is sent next, and counts it if it is a whole copy of the request.
@@ -409,6 +425,11 @@ impl<C> Session<C> {
         }
         let (attempt, is_local) = (self.copies.next_attempt(), self.is_near());
         self.must_stay_local = is_local && group.encrypts();
+        if let Some(Cancelling { datagram, .. }) = self.cancelling.as_deref_mut() {
+            datagram.clear();
+            return group
+                .append(datagram, is_local, |out| Cancellation::request(self.id, self.request).encode(out));
+        }
         let whole = match &mut self.upload {
             None => {
                 ClientRequest::set_attempt(&mut self.packet[HEADER_BYTES..], attempt);
@@ -419,7 +440,7 @@ impl<C> Session<C> {
         };
         // A window without the end of the command changes nothing, and is no copy that waits for an answer.
         if whole {
-            self.copies.send(now);
+            self.copies.send(is_local || self.in_process == Some(self.target));
         }
     }
 
@@ -439,7 +460,7 @@ impl<C> Session<C> {
         }
         let waited = now.saturating_duration_since(self.started) + self.queued;
         if waited >= group.timeout() {
-            let nothing_was_done = self.is_read() || self.copies.is_settled(now, group.linger());
+            let nothing_was_done = self.is_read() || self.copies.is_settled();
             let error = if nothing_was_done && !(self.is_forgotten && self.is_kept) {
                 RequestError::TryAgain { reason: self.reason }
             } else if self.is_forgotten {
@@ -466,11 +487,8 @@ impl<C> Session<C> {
             self.prefix = Some(Box::new(download.into_prefix()));
         }
         self.pause_upload();
-        if self.is_forgotten && !self.is_kept && self.copies.is_settled(now, group.linger()) {
-            return self.begin_again(group, now);
-        }
         let deadline = self.deadline(group);
-        if now + group.linger() > deadline && !self.copies.is_open() && !self.is_read() {
+        if now + group.retry() > deadline && self.copies.is_settled() && !self.is_read() {
             // Too late for another copy to be settled by then.
             self.resend_at = deadline;
             return Step::Wait(self.resend_at());
@@ -508,7 +526,7 @@ impl<C> Session<C> {
 
     /// Somebody leads now: the request under way goes there at once, instead of when its time comes. Whether it does.
     pub fn ask_now(&mut self, group: &Group, leader: usize, now: Instant) -> bool {
-        if !self.busy || (!self.is_read() && now + group.linger() > self.deadline(group)) {
+        if !self.busy || (!self.is_read() && now + group.retry() > self.deadline(group)) {
             return false;
         }
         (self.download, self.heard) = (None, true);
@@ -530,7 +548,7 @@ impl<C> Session<C> {
             let request = ClientRequest { client: self.id, request: 1, attempt: 0, command: &command };
             group.prepare_request(&request, &mut self.packet);
         }
-        self.copies = Copies::none(now);
+        self.copies = Copies::default();
         self.is_forgotten = false;
         self.turn_to(self.target);
         self.send(group, now)
@@ -548,7 +566,7 @@ impl<C> Session<C> {
         if !self.is_near() {
             self.cut(group.payload_bytes(self.short_for > 0) - self.headroom);
         }
-        if let Some(upload) = &mut self.upload {
+        if let Some(upload) = self.upload.as_mut().filter(|_| self.cancelling.is_none()) {
             upload.retry(group, self.target, self.copies.is_open(), now);
         }
         self.write_packets(group, now);
@@ -559,7 +577,7 @@ impl<C> Session<C> {
 
     /// The request under way is over.
     fn end(&mut self) {
-        (self.busy, self.prefix) = (false, None);
+        (self.busy, self.prefix, self.cancelling) = (false, None, None);
         if self.upload.is_some() {
             // An idle session keeps only enough memory for an initial window.
             self.burst.clear_to(2 * WINDOW_PARTS * if self.is_near() { NEAR_BYTES_MAX } else { SHORT_BYTES });

@@ -7,7 +7,7 @@ use electrode::types::View;
 
 use super::queue::{Mode, Queue, SharedSequence, lock};
 use super::{Call, Reason, WriteError, verbs};
-use crate::app::App;
+use crate::api::Api;
 use crate::machine::Verb;
 
 /// A sequence of writes with commands `C` and responses `R`. They are applied in order and exactly once, across packet loss and leader
@@ -52,13 +52,13 @@ impl Writer<Vec<u8>, Vec<u8>> {
         Self { queue: Arc::clone(queue), sequence: Arc::default(), view: None, encode: Ok, decode: Ok }
     }
 
-    pub(crate) fn typed<A: App>(self) -> Writer<A::Command, A::Answer> {
+    pub(crate) fn typed<A: Api>(self) -> Writer<A::Command, A::Response> {
         Writer {
             queue: self.queue,
             sequence: self.sequence,
             view: self.view,
             encode: |command| verbs::encode::<A>(&command),
-            decode: |answer| verbs::read_answer(&answer),
+            decode: |answer| verbs::read_answer::<A>(&answer),
         }
     }
 }
@@ -96,10 +96,16 @@ impl<C, R: 'static> Writer<C, R> {
     ///
     /// If the first call is dropped before it completes, nothing is sent. Dropping the second one does not affect the write.
     pub fn send(&self, command: C) -> Call<Call<R, WriteError>, WriteError> {
+        self.enqueue(command, true)
+    }
+
+    fn enqueue(&self, command: C, has_backpressure: bool) -> Call<Call<R, WriteError>, WriteError> {
         let (queue, command, decode) = (Arc::clone(&self.queue), (self.encode)(command), self.decode);
         let mode = Mode::Ordered(Arc::clone(&self.sequence), self.view);
         Call::new(async move {
-            let completion = queue.enqueue(Verb::Write, command?, mode).await?;
+            let command = command?;
+            let queued_at = if has_backpressure { queue.wait_for_turn().await? } else { None };
+            let completion = queue.enqueue(Verb::Write, command, mode, queued_at)?;
             Ok(Call::new(
                 async move { decode(queue.response(completion).await?).map_err(WriteError::Applied) },
             ))
@@ -116,7 +122,7 @@ impl<C, R: 'static> Writer<C, R> {
     ///
     /// If the [`Call`] is dropped after its first poll, the command may still be applied, at most once.
     pub fn write(&self, command: C) -> Call<R, WriteError> {
-        let sent = self.send(command);
+        let sent = self.enqueue(command, false);
         Call::new(async move { sent.await?.await })
     }
 

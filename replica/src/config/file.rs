@@ -85,6 +85,8 @@ pub(super) fn parse(text: &str, look_up: &mut LookUp<'_>) -> Result<Group, Confi
         state_bytes_max,
         loss_window: ms.map(Duration::from_millis),
         joins: false,
+        chose_memory: raw.durability == Some(Durability::Memory),
+        key_paths: Default::default(),
         auto_bootstrap: raw.auto_bootstrap.unwrap_or(true),
     })
 }
@@ -411,7 +413,7 @@ fn check_timeouts(timeouts: &Timeouts) -> Result<(), String> {
     Ok(())
 }
 
-pub(super) fn write(config: &ClusterConfig) -> String {
+pub(super) fn write(config: &Group) -> String {
     use std::fmt::Write as _;
     let OffloadChoice { broadcast, fast_ack, quorum } = config.offloads;
     let timeouts =
@@ -435,16 +437,26 @@ pub(super) fn write(config: &ClusterConfig) -> String {
     let protected = if config.protected { "protected = true\n" } else { "" };
     let log_level =
         if config.log_level == LogLevel::Info { String::new() } else { config.log_level.line() + "\n" };
+    let durability = match config.durability_warning() {
+        Some(_) => "# No durability is chosen, so it is memory.".into(),
+        None => format!("durability = \"{}\"", config.durability),
+    };
+    let limits = [
+        config.state_bytes_max.map(|bytes| format!("state_bytes_max = {bytes}\n")),
+        config.loss_window.map(|window| format!("loss_window_ms = {}\n", window.as_millis())),
+    ];
+    let limits: String = limits.into_iter().flatten().collect();
+    let bootstrap = if config.auto_bootstrap { "" } else { "auto_bootstrap = false\n" };
     let mut text = format!(
         "# One consensus group. Members refuse packets from a member whose group, durability, log_slots,\n\
          # payload_bytes_max or replicas differ, or if only one side has a key_file.\n\
          group = {}\n\
-         durability = \"{}\"\n\
+         {durability}\n\
          batching = \"{batching}\" # \"one\" request per Prepare, or \"auto\"\n\
          log_slots = {} # power of two\n\
          payload_bytes_max = {}\n\
          quorum_window = {} # power of two\n\
-         {mtu}{read_leases}{kernel_reads}{follower_reads}{threads}{key_file}{protected}{log_level}\
+         {mtu}{read_leases}{kernel_reads}{follower_reads}{threads}{key_file}{protected}{log_level}{limits}{bootstrap}\
          \n\
          [offloads]\n\
          broadcast = {broadcast}\n\
@@ -453,7 +465,7 @@ pub(super) fn write(config: &ClusterConfig) -> String {
          \n\
          [timeouts]\n\
          {timeouts}",
-        config.group, config.durability, config.log_slots, config.payload_bytes_max, config.quorum_window,
+        config.group, config.log_slots, config.payload_bytes_max, config.quorum_window,
     );
     for (index, address) in config.replicas.iter().enumerate() {
         // Writing to a String does not fail.
@@ -463,6 +475,9 @@ pub(super) fn write(config: &ClusterConfig) -> String {
         let first = config.first_addresses.get(&index).map(SocketAddr::to_string);
         if let Some(first) = first.as_ref().or_else(|| first_addresses.get(&index)) {
             let _ = writeln!(text, "first_address = \"{first}\" # its address when the group was created");
+        }
+        if let Some(listen) = config.listen_address(index as u8) {
+            let _ = writeln!(text, "listen_address = \"{listen}\"");
         }
         if index >= config.voters() {
             text.push_str("votes = false\n");

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
 use std::ops::{Deref, DerefMut};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use electrode::abi::MEMBERS_MAX;
 
 use super::hosts::{self, LookUp};
-use super::{ClusterConfig, ConfigError, file, read, text};
+use super::{ClusterConfig, ConfigError, Durability, file, read, text};
 
 /// The configuration that a group's members and clients share. It dereferences to [`ClusterConfig`].
 ///
@@ -37,11 +37,25 @@ pub struct Group {
     /// The member takes a census whenever its directory is empty.
     pub(crate) joins: bool,
     pub(crate) listen_addresses: BTreeMap<u8, SocketAddr>,
+    /// Durability `memory` was asked for, and is not just the default.
+    pub(super) chose_memory: bool,
+    pub(super) key_paths: KeyPaths,
+}
+
+/// The key files of a loaded group: the path that opens each, and the path that its file had.
+#[derive(Clone, Debug, Default, Eq)]
+pub(super) struct KeyPaths(Vec<(PathBuf, PathBuf)>);
+
+/// How a path was written is no setting.
+impl PartialEq for KeyPaths {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
 }
 
 impl Group {
     /// Creates the configuration of group `number` from its members' addresses, in index order. All other
-    /// settings have their defaults, including durability `memory`.
+    /// settings have their defaults, including durability `memory`; see [`Self::set_durability`].
     pub fn new(number: u32, members: Vec<SocketAddr>) -> Self {
         ClusterConfig::new(number, members).into()
     }
@@ -64,6 +78,50 @@ impl Group {
         Self::load_with(path.as_ref(), &mut hosts::or_nobody)
     }
 
+    /// Returns the text of a `cluster.toml` with every setting, for the directory from which the group was loaded.
+    pub fn to_toml(&self) -> String {
+        self.with_key_paths(|resolved, written| {
+            if resolved.is_absolute() { resolved } else { written }.into()
+        })
+    }
+
+    /// Writes a `cluster.toml` with every setting. In any directory, it names the key files that the loaded file named.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file cannot be written.
+    pub fn save(&self, path: &Path) -> Result<(), ConfigError> {
+        let text = self.with_key_paths(|resolved, written| {
+            let absolute = |path: &Path| std::path::absolute(path).unwrap_or_else(|_| path.into());
+            let is_same = absolute(&path.parent().unwrap_or(path).join(written)) == absolute(resolved);
+            if is_same { written.into() } else { absolute(resolved) }
+        });
+        std::fs::write(path, text).map_err(|source| ConfigError::Write { path: path.to_owned(), source })
+    }
+
+    fn with_key_paths(&self, choose: impl Fn(&Path, &Path) -> PathBuf) -> String {
+        let mut group = self.clone();
+        for file in [&mut group.config.key_file, &mut group.config.client_key_file].into_iter().flatten() {
+            if let Some((resolved, written)) = self.key_paths.0.iter().find(|(resolved, _)| resolved == file)
+            {
+                *file = choose(resolved, written);
+            }
+        }
+        file::write(&group)
+    }
+
+    /// Chooses the durability. Unlike an assignment to the field, this also confirms `memory`, so that nodes do not warn about it.
+    pub fn set_durability(&mut self, durability: Durability) {
+        (self.config.durability, self.chose_memory) = (durability, durability == Durability::Memory);
+    }
+
+    /// Returns a warning if the group has durability `memory` only because none was chosen.
+    pub fn durability_warning(&self) -> Option<&'static str> {
+        (self.durability == Durability::Memory && !self.chose_memory).then_some(
+"no durability was chosen, so it is `memory`: the state is lost when a majority stops, even with a data directory. \
+             Set `durability` in cluster.toml or with Group::set_durability: `disk` for a new group, or `memory` to confirm it")
+    }
+
     /// Returns the `listen_address` of a member behind NAT.
     pub fn listen_address(&self, member: u8) -> Option<SocketAddr> {
         self.listen_addresses.get(&member).copied()
@@ -71,8 +129,6 @@ impl Group {
 
     /// Makes `member` bind `address` instead of the address that it advertises. A wildcard IP selects the local address that
     /// routes to the other members. The NAT must translate between the two addresses in both directions, including the ports.
-    ///
-    /// [`ClusterConfig::to_toml`] does not write this setting.
     #[doc(alias = "NAT", alias = "advertise")]
     pub fn set_listen_address(&mut self, member: u8, address: SocketAddr) {
         self.listen_addresses.insert(member, address);
@@ -96,7 +152,8 @@ impl Group {
             .and_then(|text| file::parse(text, look_up))
             .map_err(|error| error.in_file(path))?;
         for file in [&mut group.config.key_file, &mut group.config.client_key_file].into_iter().flatten() {
-            *file = path.parent().unwrap_or(path).join(&file);
+            let resolved = path.parent().unwrap_or(path).join(&file);
+            group.key_paths.0.push((resolved.clone(), std::mem::replace(file, resolved)));
         }
         Ok(group)
     }
@@ -142,6 +199,8 @@ impl From<ClusterConfig> for Group {
             loss_window: None,
             auto_bootstrap: true,
             joins: false,
+            chose_memory: false,
+            key_paths: KeyPaths::default(),
             listen_addresses: BTreeMap::new(),
         }
     }

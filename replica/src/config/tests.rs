@@ -400,3 +400,37 @@ fn a_listen_address_is_validated_and_does_not_identify_the_group() {
         assert!(error.starts_with("line 5: replica 0, listen_address: "), "{error}");
     }
 }
+
+#[test]
+fn a_group_keeps_every_setting_when_it_is_saved() {
+    // The path has to be relative.
+    let root = tempfile::tempdir().unwrap();
+    let up: PathBuf = std::env::current_dir().unwrap().iter().skip(1).map(|_| "..").collect();
+    let dir = up.join(root.path().strip_prefix("/").unwrap());
+    let (path, elsewhere) = (dir.join("cluster.toml"), tempfile::NamedTempFile::new().unwrap());
+    for durability in ["", "durability = 'memory'", "durability = 'process'"] {
+        let text = format!(
+            "{durability}
+            group = 7
+            auto_bootstrap = false
+            loss_window_ms = 250
+            state_bytes_max = 5000000
+            key_file = 'group.key'
+            client_key_file = '../client.key'
+            replicas = [{{ index = 0, address = '10.0.0.1:7100', listen_address = '0.0.0.0:7200' }}]"
+        );
+        std::fs::write(&path, text).unwrap();
+        let group = crate::Group::load(&path).unwrap();
+        assert_eq!(group.durability_warning().is_some(), durability.is_empty());
+        group.save(&path).unwrap();
+        assert_eq!(crate::Group::load(&path).unwrap(), group);
+        assert_eq!(std::fs::read_to_string(&path).unwrap(), group.to_toml());
+        group.save(elsewhere.path()).unwrap();
+        assert_eq!(
+            crate::Group::load(elsewhere.path()).unwrap().key_file,
+            std::path::absolute(dir.join("group.key")).ok()
+        );
+        ClusterConfig::load(&path).unwrap().save(&path).unwrap();
+        assert_eq!(ClusterConfig::load(&path).unwrap(), *group);
+    }
+}

@@ -377,8 +377,10 @@ pub enum Fatal {
         /// What the machine said.
         reason: String,
     },
-    /// A snapshot that no correct replica sends.
-    #[error("a snapshot could not be used: {reason}; its donor is faulty or runs a different version")]
+    /// Several snapshots in a row could not be restored.
+    #[error(
+        "a snapshot could not be used: {reason}. Check this member's disk and application version, and then those of its donor"
+    )]
     Snapshot {
         /// What is wrong with it.
         reason: String,

@@ -11,11 +11,16 @@
 //! can tell any more whether it was executed. A retry of request 1 is refused as long as the leader remembers the ID of
 //! the evicted session: for at least 7 times `capacity` further evictions, unless it has loaded a later snapshot.
 //! Long results have a budget of their own. Beyond it the oldest become empty, and their sessions stay.
+//!
+//! A session's last cancelled write (W3) has an entry of its own, under the complement of the session's ID and with [`READ`] set in
+//! its number. Releases without cancellation load and store it like any session.
 
 mod evicted;
 mod kept;
 
 use crate::machine::ANSWER_BYTES_MAX;
+use crate::wire::cancellation::Cancellation;
+use crate::wire::message::READ;
 use evicted::Evicted;
 use kept::Kept;
 use std::collections::HashMap;
@@ -59,6 +64,8 @@ pub struct ClientTable {
     slots: HashMap<u64, u32, ahash::RandomState>,
     sessions: Vec<Session>,
     evicted: Evicted,
+    /// Saves a lookup per write in a group that never cancelled one.
+    has_cancellations: bool,
     capacity: usize,
     oldest: u32,
     newest: u32,
@@ -77,6 +84,7 @@ impl ClientTable {
             slots: HashMap::default(),
             sessions: Vec::new(),
             evicted: Evicted::default(),
+            has_cancellations: false,
             capacity,
             oldest: NIL,
             newest: NIL,
@@ -99,7 +107,23 @@ impl ClientTable {
 
     /// Whether this replica remembers evicting the session.
     pub(super) fn was_evicted(&self, client: u64) -> bool {
-        self.evicted.contains(client)
+        self.evicted.contains(client) || self.evicted.contains(!client)
+    }
+
+    /// The last cancellation of a session.
+    #[inline]
+    pub(super) fn cancellation(&self, client: u64) -> Option<Cancellation> {
+        let slot = self.has_cancellations.then(|| self.slots.get(&!client))??;
+        let Session { request, result, .. } = &self.sessions[*slot as usize];
+        (request & READ != 0).then(|| Cancellation {
+            client,
+            request: request & !READ,
+            is_evicted: result.as_slice() != [0],
+        })
+    }
+
+    pub(super) fn cancel(&mut self, Cancellation { client, request, is_evicted }: Cancellation) {
+        self.commit(!client, request | READ, |result| result.push(is_evicted.into()));
     }
 
     /// Records that `request` commits now, with the result that `execute` appends to an empty buffer, and
@@ -119,6 +143,7 @@ impl ClientTable {
         execute(&mut self.result);
         let session = &mut self.sessions[slot as usize];
         session.request = request;
+        self.has_cancellations |= request & READ != 0;
         self.long_bytes = self.long_bytes + long_bytes(&self.result) - long_bytes(session.result.as_slice());
         session.result.set(&self.result);
         while self.long_bytes > LONG_BYTES_MAX {

@@ -13,6 +13,7 @@ use super::output::Output;
 use super::plant::Plant;
 use super::status::Counters;
 use super::tally::Tally;
+use crate::machine::guarded;
 use crate::wire::peer::PeerMessage;
 
 /// A deadline that never comes.
@@ -37,6 +38,8 @@ pub struct Context {
     pub lends_jobs: bool,
     /// Inputs do not wait for a restore. The thread's timing then affects the outputs, which a simulation cannot have.
     pub polls_restores: bool,
+    /// The latest failure of the state machine that the driver has not reported.
+    pub failure: Option<String>,
     pub counters: Counters,
     pub responses: Tally,
     /// Backs log entries and queued reads.
@@ -56,6 +59,7 @@ impl Context {
             now,
             removed,
             wall_clock_ms: 0,
+            failure: None,
             lends_jobs: false,
             polls_restores: false,
             counters,
@@ -94,6 +98,14 @@ impl Context {
 
     pub fn warn(&mut self, warning: Warning) {
         self.push(Action::Warn(warning));
+    }
+
+    /// Runs application code on a request that is not logged. A panic there must fail only that request.
+    #[inline]
+    pub fn screen<T>(&mut self, inspect: impl FnOnce() -> T) -> Option<T> {
+        guarded(inspect)
+            .map_err(|cause| self.failure = Some(format!("rejected a request, because {cause}")))
+            .ok()
     }
 
     pub fn send(&mut self, to: ReplicaId, message: PeerMessage) {

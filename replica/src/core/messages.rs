@@ -220,6 +220,8 @@ impl<M: StateMachine> Replica<M> {
                 self.on_fingerprint(from, op, fingerprint, oldest)
             }
             PeerMessage::AskFingerprint { op } => self.on_ask_fingerprint(from, op),
+            PeerMessage::CheckState { op } if from_leader => _ = self.begin_state_check(op),
+            PeerMessage::StateReport(report) => self.on_state_report(from, report),
             PeerMessage::Places { sum } => Membership::on_gossip(ctx, state, from, sum),
             PeerMessage::Place(place) if state.learn_addresses(ctx, [&place]) => self.drop_removed(),
 

@@ -63,7 +63,7 @@ pub use crate::wire::voters::Electorate;
 pub use action::{Action, BatchFlaw, Fatal, GateRole, Warning};
 pub use config::{CLIENT_SESSIONS_MAX, ReplicaConfig, ReplicaConfigError, WINDOW_OPS};
 pub use executor::MachineLoad;
-pub(crate) use executor::{Job, hang_timeout_ns};
+pub(crate) use executor::{Job, PinnedState, hang_timeout_ns};
 pub use membership::{Obstacle, VoteChange, Waits};
 pub use news::{About, Departure, MachineCall, News};
 pub use past::{Past, is_replacement};
@@ -72,7 +72,6 @@ pub use start::{Memory, StartError};
 
 use crate::machine::StateMachine;
 use context::{Context, NEVER};
-use electrode::types::OpNumber;
 use peers::Peers;
 use roles::Intent;
 use state::{Role, State};
@@ -111,8 +110,8 @@ pub struct Replica<M> {
     snapshot_trigger: normal::SnapshotTrigger,
     quota: normal::Quota,
     stages: stages::Stages,
-    /// The state has differed from a leader's since this op at the latest.
-    diverged: Option<OpNumber>,
+    alarm: normal::Alarm,
+    state_check: normal::StateCheck,
     /// Unusable snapshots in a row.
     bad_snapshots: u32,
 }

@@ -197,13 +197,42 @@ pub enum News {
         ms: u64,
     },
     /// This replica passes on a view that it could have led.
-    #[error("does not lead view {view}, because its state machine is far behind that of replica {member}")]
+    #[error(
+        "does not lead view {view}, because its state machine is failing, or far behind that of replica {member}"
+    )]
     Declines {
         /// The view.
         view: View,
         /// The next leader.
         member: ReplicaId,
     },
+    /// The digests of the whole state differ.
+    #[error(
+        "this replica diverged from its leader, replica {leader}: their states differ after op {op}. `apply` is not \
+         deterministic, or behaves differently in their application versions. Replace the members whose state is wrong"
+    )]
+    StateDiffers {
+        /// The leader.
+        leader: ReplicaId,
+        /// The op after which they compared.
+        op: OpNumber,
+    },
+    /// A reported divergence has ended.
+    #[error("this replica agrees with its group again")]
+    Converged,
+    /// A state transfer has waited for the state machine for ten leader timeouts.
+    #[error(
+        "the state machine's restore has held up the state transfer for {ms} ms. This replica keeps waiting for it"
+    )]
+    SlowRestore {
+        /// The time so far.
+        ms: u64,
+    },
+    /// A state transfer has lost its progress.
+    #[error(
+        "the state transfer starts again, because the donor has discarded its snapshot or the log after it"
+    )]
+    TransferRestarts,
 }
 
 /// A kind of application code.
@@ -263,6 +292,9 @@ impl News {
                 | Self::AwaitsOperator { .. }
                 | Self::LossAccepted { .. }
                 | Self::Outdated { .. }
+                | Self::StateDiffers { .. }
+                | Self::SlowRestore { .. }
+                | Self::TransferRestarts
                 | Self::SlowCall { .. }
                 | Self::HungCall { .. }
         )
@@ -281,7 +313,11 @@ impl News {
             Self::LossAccepted { last_op } | Self::AwaitsCommitted { op: last_op } => op = Some(last_op),
             Self::Applying { applied, .. } => op = Some(applied),
             Self::Declines { view: own, member: next } => (view, member) = (Some(own), Some(next)),
+            Self::StateDiffers { leader, op: at } => (member, op) = (Some(leader), Some(at)),
             Self::Fetches { .. }
+            | Self::Converged
+            | Self::SlowRestore { .. }
+            | Self::TransferRestarts
             | Self::Restoring { .. }
             | Self::SlowCall { .. }
             | Self::HungCall { .. }

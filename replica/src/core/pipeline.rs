@@ -6,11 +6,13 @@ use electrode::types::OpNumber;
 
 use super::batcher::{Batch, Batcher, Batching};
 use super::context::{Context, NEVER};
+use super::executor::hang_timeout_ns;
 use super::peers::Peers;
 use super::sessions::Caller;
 use super::stages::Stages;
 use super::state::State;
 use crate::wire::batch::BatchEntry;
+use crate::wire::cancellation::Cancellation;
 
 /// The backlog holds at most this many windows of ops.
 const BACKLOG_WINDOWS: u64 = 16;
@@ -84,18 +86,18 @@ impl Pipeline {
     }
 
     /// Queues a write. Writes that find the window full wait in order of arrival, so that small ones cannot starve large ones.
-    /// Returns false if the backlog is full or has made a write wait for a leader timeout.
+    /// Returns false if the backlog is full, has made a write wait for ten leader timeouts, or if nothing has committed for one.
     pub fn push_write(&mut self, ctx: &Context, state: &State, caller: Caller, command: &[u8]) -> bool {
         let ops = self.batcher.ops_of(command);
         if self.backlog.is_empty() && self.has_room(ctx, state, ops) {
-            self.batcher.set_now(ctx.now);
-            self.batcher.push_request(caller.client, caller.request, command);
+            self.batch(ctx.now, caller, command);
             return true;
         }
-        let waits_since = self.backlog.front().map_or(ctx.now, |oldest| oldest.since).min(self.stalled_since);
+        let waits_since = self.backlog.front().map_or(ctx.now, |oldest| oldest.since);
         let accepts = ops as u64 <= ctx.config.window_ops
             && self.backlog_ops + ops as u64 <= BACKLOG_WINDOWS * ctx.config.window_ops
-            && ctx.now < waits_since + ctx.config.leader_timeout_ns;
+            && ctx.now < waits_since.saturating_add(hang_timeout_ns(&ctx.config))
+            && ctx.now < self.stalled_since.saturating_add(ctx.config.leader_timeout_ns);
         if accepts {
             self.backlog_ops += ops as u64;
             self.backlog_bytes += command.len();
@@ -109,6 +111,27 @@ impl Pipeline {
         accepts
     }
 
+    /// Queues a cancellation like a write.
+    pub fn push_cancellation(
+        &mut self,
+        ctx: &Context,
+        state: &State,
+        caller: Caller,
+        is_evicted: bool,
+    ) -> bool {
+        let cancellation = Cancellation { client: caller.client, request: caller.request, is_evicted };
+        self.push_write(ctx, state, Caller { client: 0, ..caller }, &cancellation.encode())
+    }
+
+    #[inline]
+    fn batch(&mut self, since: u64, caller: Caller, command: &[u8]) {
+        self.batcher.set_now(since);
+        match caller.client {
+            0 => self.batcher.push(Cancellation::entry(command)),
+            client => self.batcher.push_request(client, caller.request, command),
+        }
+    }
+
     /// Moves writes from the backlog to the batcher, as far as the window has room.
     pub fn admit_backlog(&mut self, ctx: &Context, state: &State) {
         // The path MTU may have changed since a write arrived, and with it the number of its ops.
@@ -120,8 +143,7 @@ impl Pipeline {
         {
             self.backlog_ops -= ops;
             self.backlog_bytes -= command.len();
-            self.batcher.set_now(since);
-            self.batcher.push_request(caller.client, caller.request, &command);
+            self.batch(since, caller, &command);
         }
     }
 

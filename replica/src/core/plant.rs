@@ -97,6 +97,8 @@ plants! {
     W1, "W1", "unit test only: an ordered write is admitted before its predecessor";
     W2, "W2", "unit test only: a fenced write is admitted in any view";
     W3, "W2", "unit test only: a write is reported as fenced before the new view has applied an op";
+    W4, "W3", "a leader admits a duplicate of a cancelled write";
+    W5, "W3", "unit test only: a new leader overlooks the cancellations that it has not applied";
     R1, "D14", "unit test only: a restored member admits an initial voter that lacks the backup";
     R2, "D16", "unit test only: an empty member bootstraps once a majority reports no state";
     J3, "D15", "unit test only: a state machine on disk applies ops that its member has not stored";
@@ -124,6 +126,7 @@ impl Plant {
                 | Self::W1
                 | Self::W2
                 | Self::W3
+                | Self::W5
                 | Self::R1
                 | Self::R2
                 | Self::J3
@@ -205,7 +208,7 @@ mod tests {
             let one = Plants::from(*plant);
             assert_eq!(Plant::ALL.iter().filter(|p| one.has(**p)).collect::<Vec<_>>(), [plant]);
         }
-        assert_eq!(Plant::ALL.len(), 70);
+        assert_eq!(Plant::ALL.len(), 72);
         assert!("A10".parse::<Plant>().is_err());
     }
 }

@@ -11,6 +11,7 @@ use super::service::Service;
 use super::stages::Stages;
 use super::status::{RoleName, Status, Transfer};
 use super::tally::Tally;
+use super::transfer::Download;
 use super::{Electorate, MachineLoad, Replica, ReplicaConfig, Role};
 use crate::machine::StateMachine;
 use crate::wire::message::PEER_MESSAGE_ROOM;
@@ -109,7 +110,10 @@ impl<M: StateMachine> Replica<M> {
     }
 
     pub(crate) fn machine_load(&self) -> MachineLoad {
-        self.backlog.load(self.ctx.now)
+        let mut load = self.backlog.load(self.ctx.now);
+        // It does not count as hung, because a liveness probe would restart the member and so the restore.
+        load.is_failing |= self.download().is_some_and(Download::is_stalled);
+        load
     }
 
     pub(crate) fn is_state_loaded(&self) -> bool {
@@ -184,7 +188,11 @@ impl<M: StateMachine> Replica<M> {
 
     /// The progress of the snapshot that this replica is fetching.
     pub fn transfer(&self) -> Option<Transfer> {
-        self.follower.download().or_else(|| self.fetch.as_ref()?.download())?.status()
+        self.download()?.status()
+    }
+
+    fn download(&self) -> Option<&Download> {
+        self.follower.download().or_else(|| self.fetch.as_ref()?.download())
     }
 
     pub(crate) fn fetchers(&self) -> impl Iterator<Item = (ReplicaId, OpNumber)> {
@@ -228,7 +236,7 @@ impl<M: StateMachine> Replica<M> {
             state_bytes_max: self.state_bytes_max(),
             refused_writes: self.quota.refused_writes,
             client_sessions: summary.client_sessions,
-            diverged: self.diverged,
+            diverged: self.alarm.since(),
             transfer: self.transfer(),
             counters: self.ctx.counters,
         }

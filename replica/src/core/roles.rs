@@ -62,7 +62,8 @@ impl<M: StateMachine> Replica<M> {
         (self.leader, self.follower, self.pipeline) =
             (Leader::new(ctx, state), Follower::new(ctx), Pipeline::new(ctx));
         (self.reads, self.deferred, self.fetch, self.recovery, self.formation) = Default::default();
-        self.sessions.reset();
+        self.sessions.reset(ctx, state);
+        self.executor.pin_at = None;
         self.time.reset();
         self.membership.reset(ctx.now);
         self.fit_batches();
@@ -250,7 +251,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     pub(super) fn replace_service(&mut self, op: OpNumber, service: Service<M>) {
-        (self.diverged, self.bad_snapshots) = (None, 0);
+        (self.alarm, self.bad_snapshots) = Default::default();
         self.state.restore(op);
         self.executor.replace(&self.ctx, &self.state, service);
         self.adopt_membership();
@@ -278,6 +279,7 @@ impl<M: StateMachine> Replica<M> {
         };
         self.ctx.counters.snapshots_refused += 1;
         self.bad_snapshots += 1;
+        self.ctx.failure = Some(format!("cannot restore a snapshot: {reason}"));
         if self.bad_snapshots >= SNAPSHOT_TRIES {
             self.state.stop(&mut self.ctx, Fatal::Snapshot { reason });
         }

@@ -8,9 +8,11 @@ use crate::core::trail::Trail;
 use crate::digest::{Chain, Digest};
 use crate::machine::{
     ANSWER_BYTES_MAX, At, Changes, Ground, Halt, Image, LONG_ANSWER_BYTES_MAX, StateMachine, begin_op,
+    guarded,
 };
 use crate::on_disk::{MachineError, OnDisk};
 use crate::wire::batch::BatchEntry;
+use crate::wire::cancellation::Cancellation;
 use crate::wire::place::Places;
 use crate::wire::voters::Electorate;
 use electrode::types::OpNumber;
@@ -86,6 +88,9 @@ impl<M: StateMachine> Service<M> {
         {
             changes.everything();
         }
+        if let Some(cancellation) = Cancellation::parse(&entry) {
+            clients.cancel(cancellation);
+        }
         let (voters, place, mut done) = (entry.voters(), entry.place(), Ok(()));
         let result = match partial.join(&entry) {
             Some(command) if !entry.is_no_op() && voters.is_none() && place.is_none() => {
@@ -110,6 +115,9 @@ impl<M: StateMachine> Service<M> {
             self.voters = Some(Electorate::new(op, voters));
         }
         self.places.learn(&place);
+        if entry == BatchEntry::RESTART_HISTORY {
+            self.history = Chain::default();
+        }
         self.history = self
             .history
             .word(op.0)
@@ -135,10 +143,15 @@ impl<M: StateMachine> Service<M> {
         catch_unwind(AssertUnwindSafe(|| self.read(command, result))).is_ok()
     }
 
-    /// [`Self::try_read`] at an estimate of the cluster time.
-    pub(crate) fn try_read_at(&self, command: &[u8], time_ms: u64, result: &mut Vec<u8>) -> bool {
-        let time_ms = time_ms.max(self.clock_ms);
-        catch_unwind(AssertUnwindSafe(|| self.machine.read_at_time(command, time_ms, result))).is_ok()
+    /// Runs a query at an estimate of the cluster time. Returns false if the machine panics.
+    pub(crate) fn try_read_at(
+        &self,
+        command: &[u8],
+        time_ms: u64,
+        result: &mut Vec<u8>,
+    ) -> Result<bool, MachineError> {
+        let time_ms = Some(time_ms.max(self.clock_ms));
+        guarded(|| self.machine.run_query(command, time_ms, result).map(|()| true)).unwrap_or(Ok(false))
     }
 
     /// What the answer to a question rests on; a panic of the machine is the question's.
@@ -149,14 +162,14 @@ impl<M: StateMachine> Service<M> {
     /// A copy of the state; `applied` is the last op that was applied. Takes about a millisecond, however
     /// much is stored.
     pub fn snapshot(&self, applied: OpNumber) -> Snapshot {
-        self.snapshot_with(applied, self.machine.image())
+        self.snapshot_with(applied, Image::of(&self.machine))
     }
 
     /// The snapshot for this member's storage. A machine on disk syncs its files instead of writing them again (D15).
     pub(crate) fn checkpoint(&mut self, applied: OpNumber) -> Result<Snapshot, MachineError> {
         let image = match self.durable_machine() {
             Some(machine) => machine.checkpoint()?,
-            None => self.machine.image(),
+            None => Image::of(&self.machine),
         };
         Ok(self.snapshot_with(applied, image))
     }
@@ -278,6 +291,10 @@ impl<M: StateMachine> Service<M> {
     /// What is known about a request.
     pub fn lookup(&self, client: u64, request: u64) -> Lookup<'_> {
         self.clients.lookup(client, request)
+    }
+
+    pub(super) fn cancellation(&self, client: u64) -> Option<Cancellation> {
+        self.clients.cancellation(client)
     }
 
     /// Whether this replica remembers evicting the session from the client table.

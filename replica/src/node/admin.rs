@@ -1,5 +1,6 @@
 //! Operations on a running node.
 
+use std::sync::atomic::Ordering;
 use std::sync::mpsc::Sender;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -12,6 +13,7 @@ use super::process::Leaving;
 use super::safe_to_stop::{NotSafe, StopCheck};
 use super::settings::ReloadError;
 use super::thread::Command;
+use super::watchdog::Timers;
 use crate::backup::{BackupError, BackupSource};
 use crate::client::Call;
 use crate::client::queue::{Queue, lock};
@@ -25,6 +27,7 @@ pub struct Admin {
     pub(super) commands: Sender<Command>,
     pub(super) queue: Arc<Queue>,
     pub(super) probes: Probes,
+    pub(super) timers: Arc<Timers>,
     /// What the node's status tells the other members.
     pub(super) leaving: Arc<Mutex<Leaving>>,
 }
@@ -84,11 +87,14 @@ impl Admin {
     }
 
     /// Prepares a backup of this node's group, as in `node.admin().backup()?.save(path)`. Blocks while it selects a member.
+    /// Its [warnings](BackupSource::warnings) also become notices.
     ///
     /// # Errors
     /// As for [`BackupSource::group`].
     pub fn backup(&self) -> Result<BackupSource, BackupError> {
-        BackupSource::of_group(self.probes.client.group.clone())
+        let source = BackupSource::of_group(self.probes.client.group.clone())?;
+        source.warnings().iter().for_each(|warning| self.send(Command::Warn(warning.clone())));
+        Ok(source)
     }
 
     /// Starts a [graceful stop](crate::RawNode::stop) without waiting for it.
@@ -103,6 +109,9 @@ impl Admin {
     }
 
     pub(super) fn send(&self, command: Command) {
+        if matches!(command, Command::Stop | Command::Abort) {
+            self.timers.is_stopping.store(true, Ordering::Relaxed);
+        }
         // If the node has stopped, this drops the command and so closes its reply channel.
         let _ = self.commands.send(command);
         self.queue.notify();

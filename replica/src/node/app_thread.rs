@@ -35,10 +35,10 @@ impl<T: Send + 'static> AppThread<T> {
     }
 }
 
-/// Moves a callback to a thread, which ends when the returned sender is dropped.
+/// Moves a callback to a thread, which ends when the returned sender and its clones are dropped.
 pub(super) fn forward_notices(
     mut callback: Box<Operator>,
-) -> io::Result<(impl FnMut(Notice<'_>) + Send, AppThread<()>)> {
+) -> io::Result<(impl FnMut(Notice<'_>) + Clone + Send, AppThread<()>)> {
     let (queue, notices) = sync_channel::<(u64, bool, String)>(NOTICES_MAX);
     let thread = AppThread::spawn("electrode-notices".into(), move || {
         // The panic hook has reported a panic.

@@ -5,6 +5,7 @@
 
 mod actions;
 mod answers;
+mod background;
 mod diagnostics;
 mod events;
 pub(super) mod handover;
@@ -20,7 +21,7 @@ mod reload;
 mod run;
 #[cfg(feature = "simulation")]
 mod slow_machine;
-mod standby;
+pub(super) mod standby;
 mod tick;
 mod timer;
 mod votes;
@@ -28,7 +29,7 @@ mod work;
 
 use std::net::SocketAddr;
 use std::os::fd::AsFd;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use electrode::types::{OpNumber, ReplicaId, ReplicaSet};
@@ -50,6 +51,7 @@ use self::timer::StepTimer;
 use self::work::{Host, Tasks, run_work, work_and_send};
 use super::local::LocalTransport;
 use crate::client::calls::Calls;
+use crate::client::queue::lock;
 use crate::client::session;
 use crate::core::plant::{Plant, Plants};
 use crate::core::{About, Fatal, Replica};
@@ -114,6 +116,7 @@ pub struct Driver<M> {
     kernel_log: Option<KernelLog>,
     pub(super) state_dirs: Option<Arc<Directories>>,
     encoder: Box<dyn Encoder>,
+    pub(super) background: background::Background,
     inbox: Inbox,
     diagnostics: Diagnostics,
     read_cache: ReadCache,
@@ -166,6 +169,7 @@ impl<M: StateMachine> Driver<M> {
             kernel_log: None,
             state_dirs: None,
             encoder: Box::new(ThreadEncoder::default()),
+            background: Default::default(),
             inbox,
             diagnostics: Diagnostics::default(),
             read_cache: ReadCache::default(),
@@ -214,9 +218,14 @@ impl<M: StateMachine> Driver<M> {
         Ok(self.open_local(0, busy_poll)?.transport.clone())
     }
 
-    /// Closes everything but what local callers wait for.
-    pub(super) fn into_callers(self) -> (Option<Local>, Tasks) {
-        (self.inbox.local, self.tasks)
+    /// Takes what local callers wait for, so that they learn of a stop only with its cause.
+    pub(super) fn take_callers(&mut self) -> (Option<Local>, Tasks) {
+        self.inbox.events.operator = None;
+        (self.inbox.local.take(), std::mem::take(&mut self.tasks))
+    }
+
+    pub(super) fn on_read_failed(&mut self, cause: &str) {
+        self.replica.on_read_failed(cause);
     }
 
     /// Whoever decides when this process ends tells the others through this.
@@ -302,13 +311,13 @@ impl<M: StateMachine> Driver<M> {
         }
     }
 
-    fn calls(&mut self) -> Option<&mut Calls> {
-        self.inbox.local.as_mut()?.calls.as_mut()
+    fn calls(&self) -> Option<MutexGuard<'_, Calls>> {
+        self.inbox.local.as_ref()?.calls.as_deref().map(lock)
     }
 
     /// Sends the packets of the node's own sessions.
     fn send_calls(&mut self) -> Result<(), DriverError> {
-        let Some(outgoing) = self.calls().and_then(Calls::take_outgoing) else { return Ok(()) };
+        let Some(outgoing) = self.calls().and_then(|mut calls| calls.take_outgoing()) else { return Ok(()) };
         let (now, me) = (self.endpoint.now_ns(), self.replica.config().me.index());
         for (member, payload) in outgoing.iter() {
             if member == me {
@@ -379,8 +388,11 @@ impl<M: StateMachine> Driver<M> {
         if let Some((op, stream)) = self.encoder.take_stream() {
             self.replica.on_snapshot_stream(now, op, stream);
         }
-        if let Some(reason) = self.encoder.failure().or_else(|| self.storage.snapshot_failure()) {
-            self.replica.on_snapshot_failed(now);
+        self.poll_background(now);
+        let failure = self.encoder.failure().inspect(|_| self.replica.on_donation_failed(now, None));
+        if let Some(reason) = failure
+            .or_else(|| self.storage.snapshot_failure().inspect(|_| self.replica.on_snapshot_failed(now)))
+        {
             self.inbox.events.warn(About::default(), &format!(
                 "cannot create a snapshot: {reason}; this replica cannot serve state transfers or compact \
                  its log on disk"
@@ -415,6 +427,9 @@ impl<M: StateMachine> Driver<M> {
                 self.replica.is_storing(),
                 &mut self.inbox.events,
             );
+        } else if let Some(dirs) = self.state_dirs.as_ref().filter(|_| self.replica.is_state_loaded()) {
+            // Until now, the files of an earlier run may have been the only copy of the state.
+            dirs.on_checkpoint_stored(self.replica.applied().0);
         }
         Ok(())
     }

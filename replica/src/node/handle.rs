@@ -21,14 +21,16 @@ use super::settings::{ReloadHook, SettingsSource};
 use super::status::{Status, StatusPublisher, Stopped, Watch};
 use super::thread::{self, Command};
 use super::vitals::Monitor;
+use super::watchdog::{Timers, Watchdog};
+use crate::api::Api;
 use crate::app::{App, Typed};
 use crate::client::calls::Calls;
 use crate::client::queue::{join, lock};
 use crate::client::{Call, Reason, Ticket, WriteError, Writer, session, verbs};
 use crate::config::Durability;
 use crate::config::group::Group;
-use crate::machine::{Maker, StateMachine, Verb};
-use crate::on_disk::{DiskStateMachine, MachineError, OnDisk};
+use crate::machine::{Maker, StateMachine, Verb, guarded};
+use crate::on_disk::{DiskApp, DiskStateMachine, Lifetime, MachineError, OnDisk, TypedDisk};
 
 /// The options of a [`Builder`] that take effect after the replica is open.
 #[derive(Default)]
@@ -42,7 +44,7 @@ pub(super) struct NodeOptions {
     pub drop_privileges: bool,
 }
 
-/// A member of a group that replicates an [`App`].
+/// A member of a group that replicates an [`App`] or a [`DiskApp`].
 ///
 /// The replica runs on its own thread, and this handle can be cloned and shared. Dropping the last handle
 /// stops the replica and detaches its eBPF programs. A node prints nothing and handles no signals. One
@@ -99,7 +101,20 @@ impl<A: App> Node<A> {
         let launch = |opened, options, clients| RawNode::launch_boxed(machines, opened, options, clients);
         Builder::with_launcher(group, id, Some(Box::new(launch)))
     }
+}
 
+impl<A: DiskApp> Node<A> {
+    /// Returns a builder for a member whose state lives in files. [`RawNode::on_disk`] describes `open` and the durability modes.
+    pub fn on_disk(
+        group: Group,
+        id: u8,
+        open: impl Fn(&Path) -> Result<A, MachineError> + Send + Sync + 'static,
+    ) -> Builder<Self> {
+        RawNode::on_disk_as(group, id, move |dir| open(dir).map(TypedDisk::new))
+    }
+}
+
+impl<A: Api> Node<A> {
     /// Replicates a command and returns its response. It is applied exactly once, across retransmissions and
     /// leader changes. Concurrent writes are applied in any order; a [`Writer`] orders them.
     ///
@@ -111,7 +126,7 @@ impl<A: App> Node<A> {
     ///
     /// If the [`Call`] is dropped after its first poll, the command may still be applied, at most once.
     #[doc(alias = "propose")]
-    pub fn write(&self, command: A::Command) -> Call<A::Answer, WriteError> {
+    pub fn write(&self, command: A::Command) -> Call<A::Response, WriteError> {
         verbs::write::<A>(&self.raw.0.admin.queue, &command, None)
     }
 
@@ -126,7 +141,7 @@ impl<A: App> Node<A> {
     /// # Cancel safety
     ///
     /// After dropping the call, retry with the same ticket and command to learn the outcome.
-    pub fn write_as(&self, ticket: Ticket, command: A::Command) -> Call<A::Answer, WriteError> {
+    pub fn write_as(&self, ticket: Ticket, command: A::Command) -> Call<A::Response, WriteError> {
         verbs::write::<A>(&self.raw.0.admin.queue, &command, Some(ticket))
     }
 
@@ -140,7 +155,7 @@ impl<A: App> Node<A> {
     }
 
     /// Returns a new [`Writer`], for writes that are ordered, are fenced by view, or report their op.
-    pub fn writer(&self) -> Writer<A::Command, A::Answer> {
+    pub fn writer(&self) -> Writer<A::Command, A::Response> {
         self.raw.writer().typed::<A>()
     }
 
@@ -152,7 +167,7 @@ impl<A: App> Node<A> {
     /// Returns the [`Reason`], such as a timeout or a rejected query. It is always safe to retry or cancel a
     /// read.
     #[doc(alias = "linearizable", alias = "ReadIndex")]
-    pub fn read(&self, query: A::Query) -> Call<A::Answer, Reason> {
+    pub fn read(&self, query: A::Query) -> Call<A::Response, Reason> {
         verbs::read::<A, _>(&query, |query| self.raw.0.admin.queue.clone().read(query))
     }
 
@@ -163,7 +178,7 @@ impl<A: App> Node<A> {
     /// Returns the [`Reason`]. After a restart it is [`Reason::NotLoaded`] until the member has rejoined the
     /// group and applied its log.
     #[doc(alias = "stale_read")]
-    pub fn read_local(&self, query: A::Query) -> Call<A::Answer, Reason> {
+    pub fn read_local(&self, query: A::Query) -> Call<A::Response, Reason> {
         verbs::read::<A, _>(&query, |query| self.raw.read_local(query))
     }
 }
@@ -186,7 +201,7 @@ impl<A> Node<A> {
         self.raw.renew_keys();
     }
 
-    /// Subscribes to status changes.
+    /// Subscribes to the status changes from now on.
     pub fn watch(&self) -> Watch {
         self.raw.watch()
     }
@@ -252,16 +267,29 @@ impl RawNode {
     /// Returns a builder for a member whose state lives in files. `open` gets a subdirectory of the [data directory](Builder::data_dir),
     /// which is empty at first. It is called at the start, and after each [restore](DiskStateMachine::restore).
     ///
-    /// With durability `disk`, a restart continues from those files. With `memory`, it discards them and fetches the state. Durability
+    /// With durability `disk`, a restart continues from those files. With `memory`, it fetches the state and then deletes them. Durability
     /// `process` is refused, because a power cut could remove ops from all logs that remain in the files.
     pub fn on_disk<M: DiskStateMachine>(
         group: Group,
         id: u8,
         open: impl Fn(&Path) -> Result<M, MachineError> + Send + Sync + 'static,
     ) -> Builder<Self> {
+        Self::on_disk_as(group, id, open)
+    }
+
+    fn on_disk_as<N, M: DiskStateMachine>(
+        group: Group,
+        id: u8,
+        open: impl Fn(&Path) -> Result<M, MachineError> + Send + Sync + 'static,
+    ) -> Builder<N> {
         let launch = |opened: Opened, options, clients| {
             let dir = opened.data_dir.clone().ok_or(OpenError::OnDiskSettings)?;
-            let machines = OnDisk::maker(dir, opened.group.durability == Durability::Disk, open);
+            let is_durable = opened.group.durability == Durability::Disk;
+            let machines = OnDisk::maker(
+                dir,
+                if is_durable { Lifetime::Durable } else { Lifetime::UntilReplaced },
+                open,
+            );
             Self::launch_boxed(Maker::new(move || Box::new(machines.make()) as _), opened, options, clients)
         };
         Builder { is_on_disk: true, ..Builder::with_launcher(group, id, Some(Box::new(launch))) }
@@ -291,6 +319,9 @@ impl RawNode {
         if let Some(Err(error)) = opened.data_dir.as_deref().map(|dir| names::remember(&group, dir)) {
             warnings.push(format!("cannot save the resolved member addresses: {error}"));
         }
+        if opened.data_dir.is_some() {
+            warnings.extend(group.durability_warning().map(String::from));
+        }
         // Logged now, because a repair of the data directory may explain a failure below.
         warnings.iter().for_each(|warning| tracing::warn!(replica = id.0, "{warning}"));
         tracing::info!("replica {id} on {}: {choice}", opened.endpoint().local_addr());
@@ -298,15 +329,14 @@ impl RawNode {
         if options.drop_privileges {
             electrode::privileges::drop_all()?;
         }
-        let mut driver = opened.into_driver(machines)?;
-        driver.set_hints(options.hints);
-        let mut notice_thread = None;
+        let (mut notify, mut notice_thread) = (None, None);
         if let Some(mut notices) = options.notices {
-            warnings.iter().for_each(|warning| notices(Notice::Warning(warning)));
-            let (send, thread) = forward_notices(notices).map_err(OpenError::Thread)?;
-            driver.tell(send);
-            notice_thread = Some(thread);
+            warnings.iter().for_each(|warning| _ = guarded(|| notices(Notice::Warning(warning))));
+            (notify, notice_thread) = Some(forward_notices(notices).map_err(OpenError::Thread)?).unzip();
         }
+        let mut driver = guarded(|| opened.into_driver(machines)).map_err(OpenError::Panicked)??;
+        driver.set_hints(options.hints);
+        notify.clone().into_iter().for_each(|notify| driver.tell(notify));
 
         // The endpoint authenticates the packets of the node's own sessions, so they do without the client key.
         let own = session::Group::new(&group)
@@ -314,10 +344,14 @@ impl RawNode {
             .with_timeout(options.timeout.unwrap_or(clients.timeout()));
         // By default, the requests of all members together fit into the leader's window.
         let requests_max = options.requests_max.unwrap_or(group.window_ops() as usize / group.replicas.len());
-        let (publisher, watch) = StatusPublisher::new(id.0);
-        let status = publisher.sender.clone();
+        let (publisher, status, watch) = StatusPublisher::new(id.0);
         let local = driver.open_local(requests_max, Duration::from_micros(group.timeouts.busy_poll_us))?;
-        (local.calls, local.status) = (Some(Calls::new(own.clone(), id.index())), Some(publisher));
+        let (mut calls, timers) =
+            (Calls::new(own.clone(), id.index(), requests_max), Arc::new(Timers::new(own.timeout())));
+        calls.in_process = Some(id.index());
+        (local.calls, local.status) = (Some(Arc::new(Mutex::new(calls))), Some(publisher));
+        let watchdog =
+            Watchdog::new(id.0, local, Arc::clone(&timers), notify.map(|notify| Box::new(notify) as _));
         let (queue, transport) = (Arc::clone(&local.consumer.queue), local.transport.clone());
         driver.guide(own);
         driver.guide(clients.clone());
@@ -326,7 +360,7 @@ impl RawNode {
 
         let (monitor, (commands, received)) = (Monitor::default(), mpsc::channel());
         let probes = Probes::new(monitor.clone(), clients.clone(), id.index()).map_err(OpenError::Thread)?;
-        let admin = Admin { commands, queue, probes, leaving: Arc::default() };
+        let admin = Admin { commands, queue, probes, timers, leaving: Arc::default() };
         driver.show(monitor);
         driver.leaves_as(Arc::clone(&admin.leaving));
         driver.follow_settings(SettingsSource::of(options.config_file, group));
@@ -334,7 +368,7 @@ impl RawNode {
 
         let thread = std::thread::Builder::new().name(format!("standby-{id}"));
         let thread = thread
-            .spawn(move || thread::run(driver, received, &status, notice_thread))
+            .spawn(move || thread::run(driver, received, &status, watchdog, notice_thread))
             .map_err(OpenError::Thread)?;
         let thread = Mutex::new(Some(thread));
         Ok(Self(Arc::new(Inner { admin, watch, choice, local: (transport, clients), thread })))
@@ -410,11 +444,7 @@ impl RawNode {
     /// group and applied its log.
     #[doc(alias = "stale_read")]
     pub fn read_local(&self, query: Vec<u8>) -> Call<Vec<u8>, Reason> {
-        self.0.admin.read_state(move |state| {
-            let mut response = Vec::new();
-            state.machine.read(&query, &mut response);
-            Ok(response)
-        })
+        self.0.admin.read_local(query)
     }
 
     /// Returns the node's current status.
@@ -434,9 +464,9 @@ impl RawNode {
         self.0.admin.send(Command::ReloadKeys);
     }
 
-    /// Subscribes to status changes.
+    /// Subscribes to the status changes from now on.
     pub fn watch(&self) -> Watch {
-        self.0.watch.clone()
+        self.0.watch.subscribe()
     }
 
     /// Shuts this member down, even if other handles exist, and waits until its resources are released.
@@ -446,7 +476,7 @@ impl RawNode {
     ///
     /// # Errors
     ///
-    /// Returns the cause if the node had already failed.
+    /// Returns the cause if the node had already failed, or [`Stopped::Hung`].
     ///
     /// # Cancel safety
     ///

@@ -2,11 +2,13 @@
 
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 
 use super::thread::Command;
 use super::{Admin, Node, RawNode};
-use crate::app::App;
+use crate::api::Api;
 use crate::client::queue::Queue;
 use crate::client::{Call, Reason};
 use crate::machine::StateMachine;
@@ -55,7 +57,34 @@ impl Admin {
         self.call(command, Queue::stop_reason)
     }
 
-    pub(super) fn read_state<T: Send + 'static>(
+    pub(super) fn read_local(&self, query: Vec<u8>) -> Call<Vec<u8>, Reason> {
+        let admin = self.clone();
+        let call = self.read_state(move |state| {
+            let mut response = Vec::new();
+            let Err(error) = state.machine.run_query(&query, None, &mut response) else {
+                return Ok(response);
+            };
+            admin.send(Command::ReadFailed(error.to_string()));
+            Err(Reason::ReadFailed(error.to_string()))
+        });
+        self.timers.clone().limit(call, || false)
+    }
+
+    /// Only the wait for the closure's turn has a timeout.
+    fn inspect<S: 'static, T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&S) -> T + Send + 'static,
+    ) -> Call<T, Reason> {
+        let has_started = Arc::new(AtomicBool::new(false));
+        let starts = Arc::clone(&has_started);
+        let call = self.read_state(move |state| {
+            starts.store(true, Ordering::Relaxed);
+            state.downcast().map(read)
+        });
+        self.timers.clone().limit(call, move || has_started.load(Ordering::Relaxed))
+    }
+
+    fn read_state<T: Send + 'static>(
         &self,
         read: impl FnOnce(LocalState<'_>) -> Result<T, Reason> + Send + 'static,
     ) -> Call<T, Reason> {
@@ -80,14 +109,14 @@ impl Admin {
 }
 
 /// Local reads without encoding. The closures run between commands, on the thread that applies them, so they must not wait for this node.
-impl<A: App> Node<A> {
+impl<A: Api> Node<A> {
     /// Calls `read` with this member's state, which may be stale.
     ///
     /// # Errors
     ///
     /// As for [`Self::read_local`]. The reason is [`Reason::Refused`] if `read` panics.
     pub fn inspect<T: Send + 'static>(&self, read: impl FnOnce(&A) -> T + Send + 'static) -> Call<T, Reason> {
-        self.admin().read_state(|state| state.downcast().map(read))
+        self.admin().inspect(read)
     }
 
     /// Calls `check` with this member's state, now and after changes, until it returns a value.
@@ -135,7 +164,7 @@ impl RawNode {
         &self,
         read: impl FnOnce(&M) -> T + Send + 'static,
     ) -> Call<T, Reason> {
-        self.admin().read_state(|state| state.downcast().map(read))
+        self.admin().inspect(read)
     }
 
     /// See [`Node::wait_until`].

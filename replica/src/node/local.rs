@@ -276,7 +276,7 @@ mod tests {
         assert_eq!(asked.len(), 3);
         assert!(asked.iter().all(|(from, _)| from.port() == 0 && *from != NODE));
         for (from, packet) in asked.iter().rev() {
-            local.reply(*from, &[packet[0] + 10]);
+            local.reply(*from, [&[packet[0] + 10][..]].into_iter());
             local.flush();
         }
         assert!(local.consumer.park());
@@ -300,7 +300,7 @@ mod tests {
         transport.lend(move || {
             let mut local = lock(&local);
             let asked = take(&mut local);
-            asked.iter().for_each(|(from, packet)| local.reply(*from, packet));
+            asked.iter().for_each(|(from, packet)| local.reply(*from, [&packet[..]].into_iter()));
             local.flush();
             true
         });
@@ -326,7 +326,7 @@ mod tests {
         let [first, second] = [transport.place(), transport.place()];
         let number = first.number;
         drop(first);
-        local.reply(address_of(number), b"late");
+        local.reply(address_of(number), [&b"late"[..]].into_iter());
         local.flush();
         assert_eq!(transport.place().number, number);
         assert_ne!(second.number, number);

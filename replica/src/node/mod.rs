@@ -25,6 +25,7 @@ mod status;
 pub mod status_client;
 mod thread;
 pub mod vitals;
+mod watchdog;
 
 pub use crate::config::group::Group;
 pub use admin::Admin;

@@ -23,7 +23,7 @@ use crate::core::service::Service;
 use crate::core::snapshot::encoded::ReadParts;
 use crate::core::{CLIENT_SESSIONS_MAX, ReplicaConfig, StartError};
 use crate::machine::{Maker, StateMachine};
-use crate::on_disk::{CHECKPOINT_BYTES, MachineError};
+use crate::on_disk::{CHECKPOINT_BYTES, Lifetime, MachineError};
 use crate::storage::{self, Empty, MemoryStorage, StorageError};
 
 /// Why a member cannot start.
@@ -87,6 +87,9 @@ pub enum OpenError {
     /// The caller of [`Startup::wait`](crate::Startup::wait) gave up.
     #[error("the start was cancelled")]
     Cancelled,
+    /// The application panicked while its state was created or loaded.
+    #[error("cannot load the state: {0}")]
+    Panicked(String),
 }
 
 impl OpenError {
@@ -272,7 +275,8 @@ impl Opened {
         {
             let dir = data_dir.clone().unwrap_or_default();
             machine.open().map_err(|source| OpenError::StateMachine { dir, source })?;
-            state_dirs = machine.is_durable().then(|| Arc::clone(machine.directories()));
+            state_dirs =
+                Some(Arc::clone(machine.directories())).filter(|dirs| dirs.lifetime != Lifetime::Temporary);
         }
 
         let machine_id = machine.machine_id();

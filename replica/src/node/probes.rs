@@ -22,6 +22,8 @@ pub enum Health {
     Hung,
     /// The node hangs or has stopped.
     Unresponsive,
+    /// A read or an outgoing snapshot failed within the last 10 s, or a restore has stalled. The node leads only if no other can.
+    Failing,
 }
 
 impl fmt::Display for Health {
@@ -32,6 +34,7 @@ impl fmt::Display for Health {
             Self::NotReady(Role::Follower) => f.write_str("no contact with the leader"),
             Self::NotReady(role) => write!(f, "not active in a view: {role:?}"),
             Self::Hung => f.write_str("the state machine hangs"),
+            Self::Failing => f.write_str("the state machine fails"),
             Self::Unresponsive => f.write_str("the replica's event loop does not respond"),
         }
     }
@@ -60,6 +63,7 @@ impl Probes {
     pub fn health(&self, timeout: Duration) -> Health {
         match self.monitor.look(timeout) {
             Some(vitals) if vitals.machine.is_hung => Health::Hung,
+            Some(vitals) if vitals.machine.is_failing => Health::Failing,
             Some(vitals) if vitals.is_ready() => Health::Ready(vitals.status.replica.role),
             Some(vitals) => Health::NotReady(vitals.status.replica.role),
             None => Health::Unresponsive,

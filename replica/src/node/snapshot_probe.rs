@@ -75,7 +75,7 @@ impl SnapshotProbe {
                 driver.add_task(
                     Box::new(move |state| {
                         if machine_id::is_app(&state.machine.machine_id()) {
-                            let _ = sender.send((state.machine.image(), state.applied));
+                            let _ = sender.send((Image::of(state.machine), state.applied));
                         }
                         Poll::Ready(())
                     }),
@@ -84,7 +84,8 @@ impl SnapshotProbe {
                 Self::Cloning(image)
             }
             Self::Cloning(receiver) => match receiver.try_recv() {
-                Ok((image, op)) => {
+                Ok((mut image, op)) => {
+                    driver.background.supervise(&mut image, None);
                     Self::Holding { image, until_op: op + HOLD_OPS, deadline: Instant::now() + HOLD_TIME }
                 }
                 Err(TryRecvError::Empty) => Self::Cloning(receiver),

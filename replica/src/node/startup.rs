@@ -180,7 +180,7 @@ impl Startup {
             parsed => parsed?,
         };
         group.joins = self.joins;
-        group.durability = self.durability.unwrap_or(group.durability);
+        self.durability.into_iter().for_each(|durability| group.set_durability(durability));
         if own_host.is_some() && group.listen_address(self.id).is_none() && !is_local(group.replicas[me]) {
             return Ok(Attempt::Waiting(format!(
                 "{} is not an address of this host. This replica waits until the name is updated. Check its ID; \

@@ -1,7 +1,7 @@
 //! The status that a node's thread publishes to its handles.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 
 use tokio::sync::watch;
 
@@ -49,6 +49,9 @@ pub enum Stopped {
         /// The panic message.
         message: String,
     },
+    /// A stop gave up after 100 leader timeouts. The node's files and address may stay in use until the blocked call returns.
+    #[error("the application or the disk hangs, so the node could not release everything")]
+    Hung,
 }
 
 /// A subscription to a node's status changes.
@@ -71,6 +74,13 @@ impl Watch {
         Some(Status { applied, ..self.status.borrow_and_update().clone() })
     }
 
+    /// A subscription that has seen the current status.
+    pub(super) fn subscribe(&self) -> Self {
+        let mut watch = self.clone();
+        watch.status.mark_unchanged();
+        watch
+    }
+
     /// Returns the current status without waiting.
     pub fn current(&self) -> Status {
         Status { applied: self.applied.load(Ordering::Relaxed), ..self.status.borrow().clone() }
@@ -78,26 +88,34 @@ impl Watch {
 }
 
 pub(crate) struct StatusPublisher {
-    pub sender: watch::Sender<Status>,
+    /// Subscriptions end with the node's thread, even if a blocked driver is left behind.
+    sender: Weak<watch::Sender<Status>>,
     applied: Arc<AtomicU64>,
     /// The published view, role, quorum and version, to compare without locking the channel.
     published: (u64, Role, bool, u8),
 }
 
 impl StatusPublisher {
-    pub fn new(id: u8) -> (Self, Watch) {
+    pub fn new(id: u8) -> (Self, Arc<watch::Sender<Status>>, Watch) {
         let published @ (view, role, quorum, protocol_version) = (0, Role::Forming, false, 1);
         let first =
             Status { id, role, view, leader: None, quorum, applied: 0, protocol_version, stopped: None };
         let ((sender, status), applied) = (watch::channel(first), Arc::default());
-        (Self { sender, applied: Arc::clone(&applied), published }, Watch { status, applied })
+        let sender = Arc::new(sender);
+        (
+            Self { sender: Arc::downgrade(&sender), applied: Arc::clone(&applied), published },
+            sender,
+            Watch { status, applied },
+        )
     }
 
     pub fn publish(&mut self, replica: &Replica<impl StateMachine>) {
         self.applied.store(replica.applied().0, Ordering::Relaxed);
         let current = (replica.view().0, replica.role(), replica.has_quorum(), replica.protocol_version());
-        if std::mem::replace(&mut self.published, current) != current {
-            self.sender.send_modify(|status| {
+        if std::mem::replace(&mut self.published, current) != current
+            && let Some(sender) = self.sender.upgrade()
+        {
+            sender.send_modify(|status| {
                 (status.view, status.role, status.quorum, status.protocol_version) = current;
                 status.leader = replica.is_led().then(|| replica.leader().0);
             });

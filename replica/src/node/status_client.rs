@@ -139,7 +139,17 @@ pub fn backup_donor(statuses: &[Option<NodeStatus>], founders: usize) -> Option<
     if same_view().filter(|replica| !replica.observes).count() <= voters(statuses, founders).len() / 2 {
         return None;
     }
-    let followers = same_view().filter(|replica| replica.role == RoleName::Follower);
-    let source = followers.max_by_key(|replica| replica.applied).unwrap_or(leader);
-    Some((source.id, leader.last_op))
+    Some((*backup_donors(statuses).last()?, leader.last_op))
+}
+
+/// The leader and the followers that agree with it, the best source of a backup last.
+pub(crate) fn backup_donors(statuses: &[Option<NodeStatus>]) -> Vec<ReplicaId> {
+    let Some(leader) = leader(statuses) else { return Vec::new() };
+    let agrees = |replica: &&Status| {
+        (replica.view, replica.role, replica.diverged) == (leader.view, RoleName::Follower, None)
+    };
+    let mut followers: Vec<_> =
+        statuses.iter().flatten().map(|status| &status.replica).filter(agrees).collect();
+    followers.sort_by_key(|replica| replica.applied);
+    [leader].into_iter().chain(followers).map(|replica| replica.id).collect()
 }

@@ -1,26 +1,30 @@
 //! The thread of a node: it runs the driver, and executes the commands of the handles between its steps.
 
 use std::sync::mpsc::Receiver;
-use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::sync::{Arc, Mutex, TryLockError};
+use std::time::{Duration, Instant};
 
 use tokio::sync::{oneshot, watch};
 
 use super::app_thread::AppThread;
+use super::driver::Driver;
 use super::driver::handover::{POLL_INTERVAL, Shutdown, Transfer, TransferError};
-use super::driver::{Driver, DriverError};
+use super::driver::standby::Ended;
 use super::inspect::Task;
 use super::settings::ReloadError;
 use super::snapshot_probe::SnapshotProbe;
 use super::status::{Role, Status, Stopped};
-use crate::client::queue::lock;
-use crate::core::MachineCall;
+use super::watchdog::{STOP_TIMEOUTS, Watchdog};
+use crate::client::queue::{belong_to, lock};
+use crate::core::{MachineCall, hang_timeout_ns};
 use crate::machine::{StateMachine, message_of};
 
 /// Commands that are executed between two steps.
 const BURST: usize = 64;
 /// How long a stopping node waits for the callback to take the last notices.
 const NOTICES_TIMEOUT: Duration = Duration::from_secs(1);
+/// How often a stopping node fires the timeouts of calls.
+const TIMER_INTERVAL: Duration = Duration::from_millis(25);
 
 /// Sending fails only if the caller has stopped waiting.
 type Reply<T, E> = oneshot::Sender<Result<T, E>>;
@@ -29,6 +33,8 @@ pub(super) enum Command {
     Task(Task),
     Reload(Reply<Vec<String>, Arc<ReloadError>>),
     ReloadKeys,
+    ReadFailed(String),
+    Warn(String),
     Transfer(Option<u8>, Reply<u8, TransferError>),
     Stop,
     Abort,
@@ -46,26 +52,39 @@ pub(super) fn run<M: StateMachine>(
     driver: Driver<M>,
     commands: Receiver<Command>,
     status: &watch::Sender<Status>,
+    mut watchdog: Watchdog,
     notices: Option<AppThread<()>>,
 ) {
     let control = Control { commands, probe: SnapshotProbe::new(), transfer: None, shutdown: None };
     let control = Arc::new(Mutex::new(Some(control)));
-    let shared = Arc::clone(&control);
-    driver.run_with_standby(
-        move |driver| lock(&shared).as_mut()?.poll(driver),
-        |driver, outcome| {
-            close(driver, outcome, status);
-            // This fails the queued commands, even if the driver's thread never ends.
-            drop(lock(&control).take());
-        },
-    );
+    let (shared, timeout) = (Arc::clone(&control), hang_timeout(&driver));
+    let ended = driver.run_with_standby(move |driver| lock(&shared).as_mut()?.poll(driver), &mut || {
+        watchdog.check(timeout)
+    });
+    // Dropping this fails the queued commands, even if the driver's thread never ends.
+    let control = match control.try_lock() {
+        Ok(mut control) => control.take(),
+        Err(TryLockError::Poisoned(control)) => control.into_inner().take(),
+        Err(TryLockError::WouldBlock) => None,
+    };
+    match ended {
+        Some(ended) => close(ended, control, status, &mut watchdog),
+        None => publish_stop(Some(Stopped::Hung), status, &mut watchdog),
+    }
+    drop(watchdog);
     notices.into_iter().for_each(|mut thread| _ = thread.join_within(NOTICES_TIMEOUT));
 }
 
+fn hang_timeout(driver: &Driver<impl StateMachine>) -> Duration {
+    Duration::from_nanos(hang_timeout_ns(driver.replica().config()))
+}
+
+/// Releases the node on another thread, because that runs and waits for application code.
 fn close<M: StateMachine>(
-    mut driver: Driver<M>,
-    outcome: std::thread::Result<Result<(), DriverError>>,
+    Ended { mut driver, outcome, thread }: Ended<M>,
+    mut control: Option<Control>,
     status: &watch::Sender<Status>,
+    watchdog: &mut Watchdog,
 ) {
     let stopped = match outcome {
         Ok(result) => result.and_then(|()| driver.close()).err().map(Stopped::Failed),
@@ -73,14 +92,52 @@ fn close<M: StateMachine>(
             Some(Stopped::Panicked { op: driver.replica().applied().0 + 1, message: message_of(&*panic) })
         }
     };
-    let reason = stopped.as_ref().map_or_else(|| "shutdown was requested".to_owned(), ToString::to_string);
+    let (timeout, is_hung, is_in_job) =
+        (hang_timeout(&driver), driver.replica().machine_load().is_hung, driver.replica().is_job_running());
+    let probe = control.as_mut().map(|control| std::mem::replace(&mut control.probe, SnapshotProbe::Ended));
+    let (callers, standby) = (driver.take_callers(), std::thread::current().id());
+    let release = move || {
+        belong_to(standby);
+        driver.release(probe)
+    };
+    let mut release = AppThread::spawn("electrode-release".into(), release);
+    let mut is_released = |watchdog: &mut Watchdog, timeout: Duration| {
+        let (Ok(release), start) = (&mut release, Instant::now()) else { return true };
+        while start.elapsed() < timeout {
+            if let Some(result) = release.join_within(TIMER_INTERVAL) {
+                if let Ok(Err(cause)) = result {
+                    watchdog.warn(&format!("cannot drop the state: {cause}"));
+                }
+                return true;
+            }
+            watchdog.fire_timeouts();
+        }
+        false
+    };
     // The endpoint closes first, so that the kernel acknowledges nothing for a node that is reported as stopped.
-    let (local, _tasks) = driver.into_callers();
+    let is_quick = is_released(watchdog, timeout);
+    publish_stop(stopped, status, watchdog);
+    drop((callers, control));
+    if !is_quick {
+        watchdog.warn("the stop is waiting for the application or the disk");
+        if !is_released(watchdog, timeout * (STOP_TIMEOUTS - 1)) {
+            publish_stop(Some(Stopped::Hung), status, watchdog);
+        }
+    }
+    let wait = if is_hung { Duration::ZERO } else { timeout };
+    if thread.is_some_and(|mut thread| thread.join_within(wait).is_none()) && is_in_job {
+        watchdog.warn("the state machine hangs, so its thread and its state are left behind");
+    }
+}
+
+fn publish_stop(stopped: Option<Stopped>, status: &watch::Sender<Status>, watchdog: &mut Watchdog) {
+    let reason = stopped.as_ref().map_or_else(|| "shutdown was requested".to_owned(), ToString::to_string);
+    stopped.iter().for_each(|cause| watchdog.report_stop(cause));
     status.send_modify(|status| {
         (status.role, status.leader, status.quorum) = (Role::Stopped, None, false);
-        status.stopped = stopped.map(Arc::new);
+        status.stopped = status.stopped.take().or(stopped.map(Arc::new));
     });
-    local.into_iter().for_each(|local| local.close(&reason));
+    watchdog.close(&reason);
 }
 
 impl Control {
@@ -98,6 +155,8 @@ impl Control {
                     Ok(transfer) => self.transfer = Some((transfer, reply)),
                     Err(error) => _ = reply.send(Err(error)),
                 },
+                Command::ReadFailed(cause) => driver.on_read_failed(&cause),
+                Command::Warn(text) => driver.warn(&text),
                 Command::Stop => _ = self.shutdown.get_or_insert(Shutdown::new(driver)),
                 Command::Abort => return None,
             }

@@ -29,7 +29,7 @@ pub struct Vitals {
 impl Vitals {
     /// Whether it has a place in a group that works, as far as it can know.
     pub fn is_ready(&self) -> bool {
-        !self.status.node.cut_off && !self.machine.is_hung
+        !self.status.node.cut_off && !self.machine.is_hung && !self.machine.is_failing
     }
 }
 

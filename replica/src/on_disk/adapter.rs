@@ -9,12 +9,13 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::directories::{self, Directories, Directory, INITIAL_ID};
+use super::directories::{self, Directories, Directory, INITIAL_ID, Lifetime};
 use super::record::{self, Replay};
 use super::{Batch, DiskStateMachine, MachineError};
 use crate::machine::{
     ANSWER_BYTES_MAX, At, Halt, Image, LONG_ANSWER_BYTES_MAX, Maker, RestoreError, StateMachine, Verb,
 };
+use crate::state_digest::StateDigest;
 
 const CHECKPOINT: u64 = u64::from_le_bytes(*b"eDskChk1");
 const SNAPSHOT: u64 = u64::from_le_bytes(*b"eDskSnp1");
@@ -63,27 +64,28 @@ impl OnDisk {
         dir: impl Into<PathBuf>,
         open: impl Fn(&Path) -> Result<M, MachineError> + Send + Sync + 'static,
     ) -> Result<Self, MachineError> {
-        let mut machine = Self { commits_each_op: true, ..Self::maker(dir.into(), false, open).make() };
+        let mut machine =
+            Self { commits_each_op: true, ..Self::maker(dir.into(), Lifetime::Temporary, open).make() };
         machine.open_directory(machine.directories().create(|_| Ok(()))?)?;
         Ok(machine)
     }
 
-    /// Returns the machine, if its type is `M`.
-    pub fn get<M: DiskStateMachine>(&self) -> Option<&M> {
+    /// Returns the machine or its [`DiskApp`](crate::DiskApp), if its type is `M`.
+    pub fn get<M: 'static>(&self) -> Option<&M> {
         self.app_state()?.downcast_ref()
     }
 
     /// Makes machines that are not open until [`Self::open`], or until they restore a snapshot.
     pub(crate) fn maker<M: DiskStateMachine>(
         data_dir: PathBuf,
-        is_durable: bool,
+        lifetime: Lifetime,
         open: impl Fn(&Path) -> Result<M, MachineError> + Send + Sync + 'static,
     ) -> Maker<Self> {
         let factory = Arc::new(Factory {
             name: M::name(),
             open: Box::new(move |dir| Ok(Box::new(open(dir)?))),
             restore: M::restore,
-            directories: Directories::new(data_dir, is_durable),
+            directories: Directories::new(data_dir, lifetime),
         });
         Maker::new(move || Self {
             factory: Arc::clone(&factory),
@@ -105,7 +107,12 @@ impl OnDisk {
 
     /// Whether a restart continues from the machine's files, so that checkpoints stand in for stored snapshots.
     pub(crate) fn is_durable(&self) -> bool {
-        self.directories().are_durable
+        self.directories().lifetime == Lifetime::Durable
+    }
+
+    /// Whether the files are ahead of the replica.
+    pub(crate) fn is_replaying(&self) -> bool {
+        self.committed > self.op
     }
 
     /// Opens the files with which a member starts, unless they came from a backup.
@@ -118,6 +125,9 @@ impl OnDisk {
             self.resume(directory)?;
         }
         if !self.commits_each_op {
+            if !self.is_durable() && self.directories().keeps_none() {
+                self.keep_files();
+            }
             self.directories().collect_garbage(self.directory()?.id, self.op)?;
         }
         Ok(())
@@ -272,9 +282,24 @@ impl StateMachine for OnDisk {
         self.machine().expect(NOT_OPEN).read(query, response);
     }
 
+    fn run_query(&self, query: &[u8], _: Option<u64>, response: &mut Vec<u8>) -> Result<(), MachineError> {
+        self.machine().ok_or(NOT_OPEN)?.try_read(query, response)
+    }
+
+    fn state_digest(&self) -> Option<StateDigest> {
+        let (machine, directory) = self.opened.as_ref()?;
+        let StateDigest(image) =
+            machine.state_digest().unwrap_or_else(|error| Some(StateDigest::failed(error)))?;
+        let pinned = (image, Arc::clone(directory));
+        Some(StateDigest(Image::new(pinned.0.version, move |out| {
+            // This captures the directory too, and drops it last.
+            let (image, _directory) = &pinned;
+            (image.write)(out)
+        })))
+    }
+
     fn image(&self) -> Image {
-        self.try_image()
-            .unwrap_or_else(|error| Image::new(0, move |_| Err(io::Error::other(error.to_string()))))
+        self.try_image().unwrap_or_else(Image::failed)
     }
 
     fn restore(&mut self, version: u32, image: &mut dyn Read) -> Result<(), RestoreError> {
@@ -318,7 +343,7 @@ impl StateMachine for OnDisk {
     }
 
     fn app_state(&self) -> Option<&dyn Any> {
-        Some(self.machine()?)
+        self.machine().map(|machine| machine.inner().unwrap_or(machine))
     }
 
     fn as_on_disk(&mut self) -> Option<&mut OnDisk> {

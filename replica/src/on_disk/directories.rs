@@ -8,6 +8,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
+use std::thread::JoinHandle;
 
 use super::MachineError;
 use crate::client::queue::lock;
@@ -40,19 +41,42 @@ impl Drop for Directory {
     }
 }
 
+/// How long a machine's files last.
+#[derive(Copy, Clone, PartialEq, Eq)]
+pub(crate) enum Lifetime {
+    /// Until the machine is dropped.
+    Temporary,
+    /// Until the member has fetched the state again, as with durability `memory`.
+    UntilReplaced,
+    /// A restart continues from them.
+    Durable,
+}
+
 pub(crate) struct Directories {
     root: PathBuf,
-    /// Whether a restart continues from these files.
-    pub(super) are_durable: bool,
+    pub(crate) lifetime: Lifetime,
     /// The op of the stored checkpoint.
     checkpoint: AtomicU64,
     /// The directories that a restart may need, each with the op of the first checkpoint that supersedes it.
     kept: Mutex<Vec<(u64, Arc<Directory>)>>,
+    deletions: Mutex<Vec<JoinHandle<()>>>,
+}
+
+impl Drop for Directories {
+    fn drop(&mut self) {
+        lock(&self.deletions).drain(..).for_each(|thread| _ = thread.join());
+    }
 }
 
 impl Directories {
-    pub(super) fn new(root: PathBuf, are_durable: bool) -> Arc<Self> {
-        Arc::new(Self { root, are_durable, checkpoint: AtomicU64::new(0), kept: Mutex::default() })
+    pub(super) fn new(root: PathBuf, lifetime: Lifetime) -> Arc<Self> {
+        Arc::new(Self {
+            root,
+            lifetime,
+            deletions: Mutex::default(),
+            checkpoint: AtomicU64::new(0),
+            kept: Mutex::default(),
+        })
     }
 
     fn directory(&self, id: u64) -> Directory {
@@ -90,7 +114,7 @@ impl Directories {
     }
 
     fn sync(&self, directory: &Directory) -> io::Result<()> {
-        if self.are_durable {
+        if self.lifetime == Lifetime::Durable {
             sync_tree(&directory.path)?;
             File::open(&self.root)?.sync_all()?;
         }
@@ -105,7 +129,7 @@ impl Directories {
             let text = file_name.to_string_lossy();
             let unfinished = text.strip_suffix(UNFINISHED);
             match parse_name(unfinished.unwrap_or(&text)).filter(|id| *id != current) {
-                Some(id) if self.are_durable && unfinished.is_none() => {
+                Some(id) if unfinished.is_none() => {
                     self.keep_until(op + 1, Arc::new(self.directory(id)));
                 }
                 Some(_) => fs::remove_dir_all(self.root.join(&file_name))?,
@@ -117,10 +141,14 @@ impl Directories {
 
     /// The checkpoints from `op` on will refer to `directory`.
     pub(super) fn keep(&self, directory: &Arc<Directory>, op: u64) {
-        if self.are_durable {
+        if self.lifetime != Lifetime::Temporary {
             lock(&self.kept).iter_mut().for_each(|(until, _)| *until = op.min(*until));
             self.keep_until(u64::MAX, Arc::clone(directory));
         }
+    }
+
+    pub(super) fn keeps_none(&self) -> bool {
+        lock(&self.kept).is_empty()
     }
 
     fn keep_until(&self, op: u64, directory: Arc<Directory>) {
@@ -130,10 +158,10 @@ impl Directories {
 
     /// No restart needs the records up to this op.
     pub(super) fn unneeded_upto(&self) -> u64 {
-        if self.are_durable { self.checkpoint.load(Ordering::Relaxed) } else { u64::MAX }
+        if self.lifetime == Lifetime::Durable { self.checkpoint.load(Ordering::Relaxed) } else { u64::MAX }
     }
 
-    /// The newest durable checkpoint is that of `op`.
+    /// The newest durable checkpoint is that of `op`. Without checkpoints, the member has applied `op`.
     pub(crate) fn on_checkpoint_stored(&self, op: u64) {
         if self.checkpoint.fetch_max(op, Ordering::Relaxed) >= op {
             return;
@@ -141,7 +169,11 @@ impl Directories {
         for (_, directory) in lock(&self.kept).extract_if(.., |(until, _)| *until <= op) {
             directory.is_kept.store(false, Ordering::Relaxed);
             // Deleting gigabytes would delay heartbeats. Without a thread, the directory is dropped here.
-            let _ = std::thread::Builder::new().name("delete-state".into()).spawn(move || drop(directory));
+            let thread =
+                std::thread::Builder::new().name("delete-state".into()).spawn(move || drop(directory));
+            let mut deletions = lock(&self.deletions);
+            deletions.retain(|thread| !thread.is_finished());
+            deletions.extend(thread);
         }
     }
 }

@@ -11,14 +11,17 @@ pub(crate) mod file_counter;
 mod record;
 #[cfg(test)]
 mod tests;
+mod typed;
 
 use std::any::Any;
 use std::io::Read;
 use std::path::Path;
 
 pub use self::adapter::OnDisk;
-pub(crate) use self::directories::Directories;
+pub(crate) use self::directories::{Directories, Lifetime};
+pub use self::typed::{DiskApp, TypedDisk};
 use crate::machine::{ANSWER_BYTES_MAX, At, Image, Verb};
+use crate::state_digest::StateDigest;
 
 /// The bytes of log and records between two checkpoints. They bound the work of a restart.
 pub(crate) const CHECKPOINT_BYTES: u64 = 8 << 20;
@@ -27,7 +30,7 @@ pub(crate) const CHECKPOINT_BYTES: u64 = 8 << 20;
 pub type MachineError = Box<dyn std::error::Error + Send + Sync>;
 
 /// A deterministic state machine that keeps its state in files, such as an embedded database. Start it with
-/// [`RawNode::on_disk`](crate::RawNode::on_disk).
+/// [`RawNode::on_disk`](crate::RawNode::on_disk). [`DiskApp`] is the same with typed requests.
 ///
 /// The rules of [`StateMachine`](crate::StateMachine) apply, except that nothing is applied twice. The node calls [`Self::apply`] for
 /// each command of a batch, then [`Self::commit`]. Reads and snapshots happen between batches.
@@ -36,7 +39,7 @@ pub type MachineError = Box<dyn std::error::Error + Send + Sync>;
 /// A commit need not sync, because the node's log supplies the batches that a power loss undoes.
 ///
 /// An error stops the member, unless the method says otherwise. Report a failure that every member would have, such as a violated
-/// constraint, in the response instead. The repository's `examples/sqlite` is a complete service.
+/// constraint, in the response instead.
 #[doc(alias = "IOnDiskStateMachine", alias = "persistent")]
 pub trait DiskStateMachine: Any + Send {
     /// The name that data directories and backups record. Never change it.
@@ -59,6 +62,23 @@ pub trait DiskStateMachine: Any + Send {
 
     /// Runs a read-only query and appends its response to `response`.
     fn read(&self, query: &[u8], response: &mut Vec<u8>);
+
+    /// Like [`Self::read`], which a node calls only through this method, but it can fail; see [`DiskApp::read`].
+    fn try_read(&self, query: &[u8], response: &mut Vec<u8>) -> Result<(), MachineError> {
+        self.read(query, response);
+        Ok(())
+    }
+
+    /// See [`DiskApp::state_digest`]. By default, members compare only their responses.
+    fn state_digest(&self) -> Result<Option<StateDigest>, MachineError> {
+        Ok(None)
+    }
+
+    /// The [`DiskApp`] inside its adapter.
+    #[doc(hidden)]
+    fn inner(&self) -> Option<&dyn Any> {
+        None
+    }
 
     /// Pins the committed state, for example in a read transaction, for a member that catches up or for a backup.
     ///

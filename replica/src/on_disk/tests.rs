@@ -22,7 +22,7 @@ struct Member {
 
 impl Member {
     fn restore(dir: &Path, snapshot: Option<&Bytes>) -> Self {
-        let machine = OnDisk::maker(dir.into(), true, FileCounter::open).make();
+        let machine = OnDisk::maker(dir.into(), crate::on_disk::Lifetime::Durable, FileCounter::open).make();
         let (mut service, applied) = match snapshot {
             Some(bytes) => Service::restore_into(machine, bytes, SESSIONS).unwrap(),
             None => (Service::of(machine, SESSIONS), OpNumber(0)),

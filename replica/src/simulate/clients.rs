@@ -1,5 +1,6 @@
 //! Clients: a few sessions with one request at a time, retried through whatever happens.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
@@ -19,8 +20,18 @@ pub(super) struct Client {
     /// Requests that are still to be made.
     pub left: u32,
     pub command: Vec<u8>,
+    /// The session and number of the current request, and its first datagrams.
+    pub request: (u64, u64),
+    pub datagrams: Vec<Vec<u8>>,
     /// Last op known to be answered when the request was made.
     pub after: usize,
+}
+
+impl Client {
+    pub fn record_request(&mut self) {
+        self.request = (self.session.id(), self.session.request());
+        self.datagrams = self.session.packets().map(<[u8]>::to_vec).collect();
+    }
 }
 
 /// All of them, and what they saw.
@@ -33,6 +44,7 @@ pub(super) struct Clients {
     next_id: u64,
     pub workload: Box<dyn Workload>,
     pub answers: u64,
+    pub not_applied: BTreeSet<(u64, u64)>,
     /// Highest op whose answer was seen.
     pub answered_op: usize,
 }
@@ -51,6 +63,7 @@ impl Clients {
             next_id: 1,
             workload,
             answers: 0,
+            not_applied: BTreeSet::new(),
             answered_op: 0,
         };
         for index in 0..weather.clients {
@@ -62,6 +75,8 @@ impl Clients {
                 rows: Rows::with_id(index as u64),
                 left: u32::MAX,
                 command: Vec::new(),
+                request: (0, 0),
+                datagrams: Vec::new(),
                 after: 0,
             });
         }

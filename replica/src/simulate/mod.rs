@@ -63,6 +63,7 @@ pub mod panics;
 mod processes;
 mod pump;
 mod recordings;
+mod refusals;
 mod requests;
 mod run;
 mod stage;

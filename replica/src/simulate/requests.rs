@@ -9,7 +9,7 @@ use super::machine::Process;
 use super::weather::{MS, US};
 use super::workload::{Answer, Context, Workload};
 use super::world::{Happening, World};
-use crate::client::session::Step;
+use crate::client::session::{RequestError, Step};
 use crate::wire::peer::PeerMessage;
 
 impl World {
@@ -61,10 +61,15 @@ impl World {
         client.command = command;
         let reads_at = self.weather.follower_reads.then(|| self.rng.usize(0..self.weather.members));
         client.session.begin_as(&self.clients.group.clone().reading_at(reads_at), verb, &client.command, now);
+        client.record_request();
         self.client_send(index);
     }
 
     fn client_send(&mut self, index: usize) {
+        if self.clients.all[index].request.0 != self.clients.all[index].session.id() {
+            self.on_not_applied(index);
+            self.clients.all[index].record_request();
+        }
         let now = self.clients.instant(self.now);
         let Client { addr, session, rows, .. } = &mut self.clients.all[index];
         let target = session.target();
@@ -137,8 +142,13 @@ impl World {
                 let (workload, ctx) = self.workload();
                 let checked = workload.failed(ctx, index, &error);
                 self.violate(checked);
-                let target = self.rng.usize(0..self.weather.members);
-                self.clients.all[index].session = self.clients.session(target);
+                if matches!(error.clone().into(), crate::WriteError::NotApplied(_)) {
+                    self.on_not_applied(index);
+                }
+                if !matches!(error, RequestError::Full | RequestError::Refused) {
+                    let target = self.rng.usize(0..self.weather.members);
+                    self.clients.all[index].session = self.clients.session(target);
+                }
                 // The request is made again as another one; while the faults are over it has to succeed.
                 self.clients.all[index].left = self.clients.all[index].left.saturating_add(1);
                 self.pause_client(index);

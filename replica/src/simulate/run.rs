@@ -96,6 +96,7 @@ pub fn run_in(
         *violation = Some(clients.workload.diagnose(checker.committed_ops(), found));
     } else {
         let checked = clients.workload.finish(checker.committed_ops());
+        let checked = world.check_not_applied().and(checked);
         world.violate(checked);
     }
     let outcome = Outcome {

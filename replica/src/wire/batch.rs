@@ -11,7 +11,7 @@
 //!
 //! An entry of client 0 without a command is a **no-op**: a leader puts one into the log to have an op of its
 //! own view there. It belongs to no session and changes nothing but the history and the clock. One with a command of four bytes names who
-//! **votes** from there on, bit by member, and is alone in its batch.
+//! **votes** from there on, bit by member, and is alone in its batch. One with parts **cancels** a write.
 
 use super::fields::{MessageError, length, reserved, split};
 use super::place::Place;
@@ -63,6 +63,9 @@ pub struct BatchEntry<'a> {
 impl<'a> BatchEntry<'a> {
     /// An op that does nothing.
     pub const NO_OP: Self = BatchEntry::whole(0, 0, &[]);
+
+    /// A no-op at which the history hash starts again.
+    pub(crate) const RESTART_HISTORY: Self = BatchEntry::whole(0, 1, &[]);
 
     /// A command in one op.
     pub const fn whole(client: u64, request: u64, command: &'a [u8]) -> Self {

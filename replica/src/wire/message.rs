@@ -277,6 +277,8 @@ impl<'a> ClientReply<'a> {
     /// In a `BadRequest`: the write's view has ended, and no copy of the write was or will be applied.
     pub(crate) const FENCED: &'static [u8] = b"fenced";
 
+    /// In a `BadRequest`, followed by the cause: the state machine could not run the query.
+    pub(crate) const READ_FAILED: &'static [u8] = b"failed: ";
     /// What a `TryAgain` says beside it: too many requests are under way.
     pub const BUSY: &'static [u8] = b"busy";
 

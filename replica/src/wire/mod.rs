@@ -1,6 +1,7 @@
 //! What members and clients say to each other, as bytes.
 
 pub mod batch;
+pub(crate) mod cancellation;
 pub mod codec;
 pub(crate) mod compat;
 mod fields;

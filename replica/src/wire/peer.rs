@@ -26,6 +26,7 @@
 //! | Met, Remembers | any, any; back | is a directory as new as it was when its replica was met last? |
 //! | Founding | any, any | are both of the same founding of the group? |
 //! | Fingerprint, AskFingerprint | leader, followers; back | what one became after an op, for the others to compare |
+//! | CheckState, StateReport | leader, followers; both ways | compares digests of the whole state |
 //! | Info | any, any | with a Welcome or a vote, in response to a Fingerprint, and when it changes |
 //! | Host, Reach, Vow, Trains, Voters | any, any | the parts of Info, to and from release 0.1.1 |
 //! | Places, Place | any, any | each second, once a member came or moved by the log: how much is known of that, and the rest |
@@ -317,6 +318,26 @@ pub enum PeerMessage {
     Introduction(Box<Introduction>),
     /// Updates the sender's part of the handshake.
     Identity(Box<Identity>),
+    /// Asks for a digest of the state.
+    CheckState {
+        /// The op after which to take it.
+        op: OpNumber,
+    },
+    /// The sender's digest.
+    StateReport(StateReport),
+}
+
+/// The digest of a member's whole state after one op.
+#[derive(Copy, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct StateReport {
+    pub(crate) op: OpNumber,
+    /// Only digests of one version can be compared.
+    pub(crate) version: u32,
+    pub(crate) digest: u64,
+    pub(crate) history: u64,
+    /// The sender reports itself as diverged.
+    pub(crate) has_alarm: bool,
 }
 
 /// What a replica held when it left its last normal view.

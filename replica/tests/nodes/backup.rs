@@ -78,6 +78,7 @@ impl Site {
     }
 }
 
+#[track_caller]
 pub fn eventually<T, E: std::fmt::Debug>(mut attempt: impl FnMut() -> Result<T, E>) -> T {
     let started = Instant::now();
     loop {

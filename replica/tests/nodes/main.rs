@@ -1,7 +1,9 @@
 //! Members of one group in this process, over loopback, as the authors of services use them.
 
 mod admin;
+mod application_faults;
 mod backup;
+mod calls;
 mod diverge;
 mod encryption;
 mod example;
@@ -24,11 +26,13 @@ mod simulation;
 mod slow_machine;
 mod snapshots;
 mod unknown_fields;
+mod upgrades;
 
 use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use electrode_replica::{App, At, Group, Node, Status};
+use electrode_replica::{App, At, Builder, Group, Node, Notice, RawNode, Role, StateMachine, Status};
 use serde::{Deserialize, Serialize};
 
 /// Far beyond what anything here takes.
@@ -54,6 +58,49 @@ impl App for Visits {
     fn read(&self, page: String) -> u64 {
         self.0.get(&page).copied().unwrap_or(0)
     }
+}
+
+/// The notices of one member.
+#[derive(Clone, Default)]
+struct Notices(Arc<Mutex<Vec<String>>>);
+
+impl Notices {
+    fn callback(&self) -> impl FnMut(Notice<'_>) + use<> {
+        let notices = self.clone();
+        move |notice| notices.0.lock().unwrap().push(notice.to_string())
+    }
+
+    fn contain(&self, text: &str) -> bool {
+        self.0.lock().unwrap().iter().any(|notice| notice.contains(text))
+    }
+
+    #[track_caller]
+    fn expect(&self, text: &str) {
+        backup::eventually(|| {
+            self.contain(text).then_some(()).ok_or_else(|| (text, self.0.lock().unwrap().clone()))
+        });
+    }
+}
+
+/// Transfers leadership until the member `id` has it.
+fn elect(nodes: &[RawNode], id: u8) {
+    backup::eventually(|| {
+        let leader = nodes.iter().find(|node| node.status().role == Role::Leader).ok_or(None)?;
+        if leader.status().id == id {
+            Ok(())
+        } else {
+            Err(leader.admin().transfer_leadership(Some(id)).wait().err())
+        }
+    });
+}
+
+/// All tests share one instance of the replica's code.
+fn boxed<M: StateMachine>(
+    group: &Group,
+    id: u8,
+    machine: impl Fn() -> M + Send + Sync + 'static,
+) -> Builder<RawNode> {
+    RawNode::builder(group.clone(), id, move || Box::new(machine()) as Box<dyn StateMachine>)
 }
 
 fn start<A: App>(group: &Group) -> Vec<Node<A>> {

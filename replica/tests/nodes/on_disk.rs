@@ -192,3 +192,20 @@ fn a_temporary_machine_runs_in_the_simulator() {
     let simulation = Simulation::raw(move || cluster.temporary(), generate);
     simulation.duration(std::time::Duration::from_millis(400)).run(0..electrode_testkit::by_tier(2, 10));
 }
+
+#[test]
+fn the_default_durability_warns_and_keeps_the_files() {
+    for is_chosen in [false, true] {
+        let (mut cluster, notices) = (Cluster::new(1, Durability::Memory), super::Notices::default());
+        if is_chosen {
+            cluster.group.set_durability(Durability::Memory);
+        }
+        let node = cluster.member(0).bootstrap(true).notices(notices.callback()).start().unwrap();
+        assert_eq!((add(&node), notices.contain("no durability was chosen")), (1, !is_chosen));
+        node.stop().wait().unwrap();
+        let dir = cluster.only(0, "state-");
+        // A sole member cannot fetch its state, so the files must outlast the attempt.
+        drop(cluster.member(0).start());
+        assert_eq!(FileCounter::open(&dir).unwrap().count(), 1);
+    }
+}

@@ -101,37 +101,15 @@ impl<C> Session<C> {
                 );
                 Step::Wait(self.resend_at())
             }
-            ReplyStatus::BadRequest => {
-                let full = reply.is_full();
-                let reason = if full { "its memory is full" } else { "it cannot decode the request" };
-                self.turn_down(reply.attempt, reason);
-                if !self.is_read() && self.copies.is_open() {
-                    // Another member may have been able to.
-                    return Step::Wait(self.resend_at());
-                }
-                self.end();
-                Step::Failed(if full { RequestError::Full } else { RequestError::Refused })
-            }
+            ReplyStatus::BadRequest | ReplyStatus::SessionUnknown => self.on_refusal(group, reply, now),
             ReplyStatus::Stale => {
                 self.renew();
                 Step::Failed(RequestError::Superseded)
             }
-            ReplyStatus::SessionUnknown => {
-                self.turn_down(reply.attempt, "the session is unknown");
-                if self.is_read() {
-                    return Step::Wait(self.resend_at());
-                }
-                self.is_forgotten = true;
-                if self.copies.sent() == 1 && !self.copies.is_open() && !self.is_kept {
-                    return self.begin_again(group, now);
-                }
-                // A leader that was overthrown and has not heard of it may know less than the next one.
-                Step::Wait(self.resend_at())
-            }
         }
     }
 
-    fn turn_down(&mut self, attempt: u16, reason: &'static str) {
+    pub(super) fn turn_down(&mut self, attempt: u16, reason: &'static str) {
         self.heard = true;
         self.copies.turned_down(attempt & !Sack::FLAG);
         self.reason = reason;

@@ -3,13 +3,13 @@
 /// Why a request failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RequestError {
-    /// Nothing was applied: every copy was turned down, or it was a read.
+    /// Nothing was applied: it was a read, or no copy left this process and all were refused.
     #[error("the group did not accept the request: {reason}; nothing was applied, try again")]
     TryAgain {
         /// What the replicas said, if they said something.
         reason: &'static str,
     },
-    /// Nobody answered in time: whether it was applied is not known.
+    /// No result arrived in time: whether it was applied is not known.
     #[error(
         "no response within {waited_ms} ms after {sends} attempts; the request may or may not have been \
          applied. Check that a majority is running and reachable, and that `request_timeout_ms` suits the link"

@@ -202,11 +202,6 @@ impl Group {
         self.retry
     }
 
-    /// How long a datagram that the network doubled may be on its way.
-    pub(super) fn linger(&self) -> Duration {
-        self.retry
-    }
-
     /// Longest command.
     pub fn command_bytes_max(&self) -> usize {
         self.command_bytes_max

@@ -252,12 +252,9 @@ fn give_up(status: ReplyStatus, silent: &[u32]) -> (Session, RequestError) {
 }
 
 #[test]
-fn try_again_promises_that_nothing_was_applied() {
+fn refusals_prove_nothing_about_copies_that_crossed_the_network() {
     for status in [ReplyStatus::TryAgain, ReplyStatus::NotLeader] {
         let (_, error) = give_up(status, &[]);
-        assert!(matches!(error, RequestError::TryAgain { .. }), "{error}");
-        // One copy without an answer may have been applied.
-        let (_, error) = give_up(status, &[2]);
         assert!(matches!(error, RequestError::Unknown { .. }), "{error}");
     }
 }
@@ -303,9 +300,10 @@ fn a_member_that_only_turns_down_is_left() {
 }
 
 #[test]
-fn the_last_copy_is_given_time_to_be_settled() {
-    let group = group();
-    let (mut session, start) = begun(&group);
+fn the_last_local_copy_is_given_time_to_be_settled() {
+    let (group, start) = (group().with_timeout(4 * RETRY + RETRY / 2), Instant::now());
+    let mut session = Session::<()>::new(0).beside(0);
+    session.begin_as(&group, Verb::Write, b"command", start);
     let mut last_sent = start;
     loop {
         let refusal = answer(&session, 1, ReplyStatus::TryAgain, 0);
@@ -345,23 +343,26 @@ fn a_request_of_a_session_that_is_not_known_goes_out_in_a_new_one() {
     session.begin_as(&group, Verb::Write, b"x", now);
     let old = session.id();
     let unknown = answer(&session, 2, ReplyStatus::SessionUnknown, 0);
-    assert_eq!(session.on_reply(&group, &unknown, now), Step::Send, "its only copy was turned down");
+    assert_eq!(session.on_reply(&group, &unknown, now), Step::Send);
+    assert_eq!(group.parse(packet(&session)), Some(Packet::Part(Cancellation::request(old, 2))));
+    let confirmed = |reply| ClientReply { result: Cancellation::CONFIRMED, ..reply };
+    assert_eq!(
+        session.on_reply(&group, &confirmed(unknown), now),
+        Step::Send,
+        "its only copy was turned down"
+    );
     let Some(Packet::Request(request)) = group.parse(packet(&session)) else { panic!("a request") };
     assert_eq!((request.client, request.request, request.command), (session.id(), 1, &b"x"[..]));
     assert_ne!(session.id(), old);
 
-    // With another copy on its way nobody knows: that one may have been applied before the session was forgotten, or is about to be
-    // where it is still known.
+    // With another copy on its way nobody knows: that one may have been applied before the session was forgotten.
     let done = answer(&session, 1, ReplyStatus::Ok, 0);
     assert_eq!(session.on_reply(&group, &done, now), Step::Done);
     session.begin_as(&group, Verb::Write, b"y", now);
     assert_eq!(session.on_time(&group, now + RETRY), Step::Send);
     let unknown = answer(&session, 2, ReplyStatus::SessionUnknown, 0);
-    assert!(matches!(session.on_reply(&group, &unknown, now), Step::Wait(_)));
-    let known = session.id();
-    assert_eq!(session.on_time(&group, session.resend_at()), Step::Send);
-    assert_eq!(session.id(), known);
-    assert_eq!(session.on_time(&group, now + TIMEOUT), Step::Failed(RequestError::SessionLost));
+    assert_eq!(session.on_reply(&group, &unknown, now), Step::Send);
+    assert_eq!(session.on_reply(&group, &confirmed(unknown), now), Step::Failed(RequestError::SessionLost));
 }
 
 #[test]
@@ -445,9 +446,12 @@ fn a_refusal_of_one_copy_does_not_speak_for_another() {
     let (mut session, now) = begun(&group);
     assert_eq!(session.on_time(&group, now + RETRY), Step::Send);
     let refusal = answer(&session, 1, ReplyStatus::BadRequest, 0);
-    assert!(matches!(session.on_reply(&group, &refusal, now + RETRY), Step::Wait(_)));
-    let first = ClientReply { attempt: 1, ..refusal };
-    assert_eq!(session.on_reply(&group, &first, now + RETRY), Step::Failed(RequestError::Refused));
+    // The leader's release refuses cancellations too.
+    let unsupported = ClientReply { attempt: Cancellation::ATTEMPT, ..refusal };
+    assert_eq!(session.on_reply(&group, &refusal, now + RETRY), Step::Send);
+    assert!(matches!(session.on_reply(&group, &unsupported, now + RETRY), Step::Wait(_)));
+    assert_eq!(session.on_reply(&group, &ClientReply { attempt: 1, ..refusal }, now + RETRY), Step::Send);
+    assert_eq!(session.on_reply(&group, &unsupported, now + RETRY), Step::Failed(RequestError::Refused));
 }
 
 /// Nobody may begin a caller's session anew: an earlier life may have had it applied.

@@ -12,7 +12,9 @@ impl<C> Session<C> {
     pub(super) fn on_ack(&mut self, group: &Group, sender: Option<usize>, sack: &Sack, now: Instant) -> Step {
         let member = sender.unwrap_or(self.target);
         let upload = self.upload.as_mut().filter(|upload| upload.expects(member, self.target));
-        let (Some(upload), None) = (upload, &self.download) else { return Step::Wait(self.resend_at()) };
+        let (Some(upload), None, None) = (upload, &self.download, &self.cancelling) else {
+            return Step::Wait(self.resend_at());
+        };
         (self.heard, self.target) = (true, member);
         // Without selective acks, only a retry repairs a lost window, so its interval follows each round trip.
         let sent_at = upload.active_at().filter(|_| sender.is_none() && self.tries == 1);

@@ -23,6 +23,9 @@ const DECAY: f64 = 15.0 / 16.0;
 const FIRST_EVENT_NS: u64 = 1_000_000_000;
 const EVENT_INTERVAL_NS: u64 = 60_000_000_000;
 
+/// How long a member counts as failing after a fault.
+const FAULT_NS: u64 = 10_000_000_000;
+
 /// A call that takes this long counts as hung.
 pub fn hang_timeout_ns(config: &ReplicaConfig) -> u64 {
     config.leader_timeout_ns.saturating_mul(10)
@@ -38,6 +41,8 @@ pub struct MachineLoad {
     pub slow_calls: [u64; MachineCall::ALL.len()],
     /// Whether the current call counts as hung.
     pub is_hung: bool,
+    /// Whether a read or an outgoing snapshot has failed lately, or a restore has stalled.
+    pub is_failing: bool,
 }
 
 /// A period in which the state machine always had work.
@@ -51,9 +56,18 @@ struct Busy {
     is_reported: bool,
 }
 
+#[derive(Debug)]
+struct Fault {
+    until: u64,
+    report_at: u64,
+    /// What it adds to the reported delay.
+    delay_ns: u64,
+}
+
 #[derive(Debug, Default)]
 pub struct Backlog {
     busy: Option<Busy>,
+    fault: Option<Fault>,
     running_since: Option<u64>,
     /// The running job was counted as slow.
     is_slow: bool,
@@ -85,7 +99,31 @@ impl Backlog {
     /// Everything that is committed is applied.
     pub fn on_drained(&mut self, ctx: &mut Context, state: &State, peers: &Peers) {
         if self.busy.take().is_some_and(|busy| busy.is_reported) {
-            send_report(ctx, state, peers, None, 0);
+            send_report(ctx, state, peers, None, self.fault_delay_ns());
+        }
+    }
+
+    pub fn on_fault(&mut self, ctx: &mut Context, state: &State, peers: &Peers) {
+        let report_at = self.fault.as_ref().map_or(ctx.now, |fault| fault.report_at);
+        self.fault =
+            Some(Fault { until: ctx.now + FAULT_NS, report_at, delay_ns: hang_timeout_ns(&ctx.config) });
+        self.report_fault(ctx, state, peers);
+    }
+
+    pub fn clear_fault(&mut self) {
+        self.fault = None;
+    }
+
+    fn fault_delay_ns(&self) -> u64 {
+        self.fault.as_ref().map_or(0, |fault| fault.delay_ns)
+    }
+
+    fn report_fault(&mut self, ctx: &mut Context, state: &State, peers: &Peers) {
+        self.fault.take_if(|fault| ctx.now >= fault.until);
+        let Some(fault) = self.fault.as_mut().filter(|fault| ctx.now >= fault.report_at) else { return };
+        fault.report_at = ctx.now + ctx.config.heartbeat_ns;
+        if !self.busy.as_ref().is_some_and(|busy| busy.is_reported) {
+            send_report(ctx, state, peers, None, fault.delay_ns);
         }
     }
 
@@ -98,7 +136,11 @@ impl Backlog {
     }
 
     pub fn load(&self, now: u64) -> MachineLoad {
-        MachineLoad { busy_ns: self.load.busy_ns + self.running_ns(now), ..self.load }
+        MachineLoad {
+            busy_ns: self.load.busy_ns + self.running_ns(now),
+            is_failing: self.fault.is_some(),
+            ..self.load
+        }
     }
 
     fn ns_per_op(&self) -> f64 {
@@ -113,14 +155,18 @@ impl Backlog {
     /// Estimates the time until `op` is applied. A running call is assumed to take as long again.
     pub fn delay_ns(&self, now: u64, state: &State, op: OpNumber) -> u64 {
         let ops = op.0.saturating_sub(state.applied().0);
-        ((ops as f64 * self.ns_per_op()) as u64).saturating_add(self.running_ns(now))
+        ((ops as f64 * self.ns_per_op()) as u64).saturating_add(self.running_ns(now) + self.fault_delay_ns())
     }
 
     pub fn deadline(&self) -> u64 {
-        self.busy.as_ref().map_or(NEVER, |busy| busy.report_at)
+        self.busy
+            .as_ref()
+            .map_or(NEVER, |busy| busy.report_at)
+            .min(self.fault.as_ref().map_or(NEVER, |fault| fault.report_at))
     }
 
     pub fn tick(&mut self, ctx: &mut Context, state: &State, peers: &Peers, call: MachineCall) {
+        self.report_fault(ctx, state, peers);
         if ctx.now < self.deadline() {
             return;
         }

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
+use std::time::Instant;
 
 use bytes::Bytes;
 use electrode::types::OpNumber;
@@ -15,8 +16,10 @@ use crate::core::service::Service;
 use crate::core::sessions::Caller;
 use crate::core::snapshot::Snapshot;
 use crate::digest::Chain;
-use crate::machine::StateMachine;
+use crate::machine::{StateMachine, expiry_ms, guarded};
+use crate::state_digest::StateDigest;
 use crate::wire::batch;
+use crate::wire::cancellation::Cancellation;
 
 /// A job ends once its results take this much.
 const RESULT_BYTES_MAX: usize = 4 << 20;
@@ -47,12 +50,26 @@ pub struct SnapshotRequest {
     pub in_parts: bool,
 }
 
+/// The state after one op, for the divergence check.
+#[derive(Debug)]
+pub struct PinnedState {
+    pub op: OpNumber,
+    pub history: u64,
+    pub digest: StateDigest,
+    /// How long pinning it held up commands.
+    pub pin_ns: u64,
+}
+
 /// What a job has produced. The ranges refer to `bytes`.
 #[derive(Debug, Default)]
 pub struct Results {
     /// Session, request and response. A duplicate has none.
     pub writes: Vec<(u64, u64, Option<Range<usize>>)>,
+    pub(crate) cancellations: Vec<Cancellation>,
     pub reads: Vec<(Read, Option<Range<usize>>)>,
+    pub failed_reads: Vec<(Read, String)>,
+    /// The inner `None` means that the machine has no digest.
+    pub pinned: Option<Option<PinnedState>>,
     pub bytes: Vec<u8>,
     pub snapshots: Vec<(SnapshotRequest, Snapshot)>,
     /// What a machine on disk has added to its records.
@@ -88,6 +105,7 @@ pub struct Job<M> {
     pub(super) snapshots: Vec<SnapshotRequest>,
     /// A state that a snapshot has replaced. Freeing it takes time too.
     pub(super) retired: Option<Service<M>>,
+    pub(super) pins_state: bool,
     pub(super) keeps_responses: bool,
     /// The longest result that needs no fragments.
     pub(super) datagram_bytes: usize,
@@ -109,6 +127,7 @@ impl<M: StateMachine> Job<M> {
             reads: VecDeque::new(),
             snapshots: Vec::new(),
             retired: None,
+            pins_state: false,
             keeps_responses: false,
             datagram_bytes: 0,
             reads_first: false,
@@ -126,6 +145,9 @@ impl<M: StateMachine> Job<M> {
                 Err(fatal) => self.results.failure = Some(fatal),
             }
         }
+        if std::mem::take(&mut self.pins_state) {
+            self.pin_state();
+        }
         self.reads_first ^= true;
         for reads in [self.reads_first, !self.reads_first] {
             if self.results.failure.is_some() {
@@ -133,6 +155,18 @@ impl<M: StateMachine> Job<M> {
             }
             if reads { self.read(may_continue) } else { self.apply(may_continue) }
         }
+    }
+
+    #[cold]
+    fn pin_state(&mut self) {
+        if self.service.on_disk().is_some_and(|machine| machine.is_replaying()) {
+            return;
+        }
+        let (start, op, history) = (Instant::now(), self.applied, self.service.digest().history);
+        let digest = guarded(|| self.service.machine().state_digest())
+            .unwrap_or_else(|cause| Some(StateDigest::failed(cause)));
+        let pin_ns = start.elapsed().as_nanos() as u64;
+        self.results.pinned = Some(digest.map(|digest| PinnedState { op, history, digest, pin_ns }));
     }
 
     pub(in crate::core) fn read(&mut self, may_continue: &mut impl FnMut() -> bool) {
@@ -147,8 +181,14 @@ impl<M: StateMachine> Job<M> {
             let is_leader = read.kind == ReadKind::Leader;
             scratch.clear();
             let is_answered = (is_leader || wasted_bytes <= WASTED_BYTES_MAX)
-                && (read.kind != ReadKind::Quorum || service.machine().ends_ms(&read.query).is_none())
-                && service.try_read_at(&read.query, read.time_ms, scratch)
+                && (read.kind != ReadKind::Quorum || expiry_ms(service.machine(), &read.query).is_none())
+                && match service.try_read_at(&read.query, read.time_ms, scratch) {
+                    Ok(has_result) => has_result,
+                    Err(error) => {
+                        results.failed_reads.push((read, error.to_string()));
+                        continue;
+                    }
+                }
                 && (is_leader || scratch.len() <= self.datagram_bytes);
             wasted_bytes += if is_answered { 0 } else { scratch.len() };
             results.reads.push((read, is_answered.then(|| append(&mut results.bytes, scratch))));
@@ -208,6 +248,8 @@ impl<M: StateMachine> Job<M> {
             if self.keeps_responses && entry.is_last_part() {
                 let response = response.map(|response| append(&mut self.results.bytes, response));
                 self.results.writes.push((entry.client, entry.request, response));
+            } else if let Some(cancellation) = Cancellation::parse(&entry) {
+                self.results.cancellations.push(cancellation);
             }
         }
         if self.applied < last.min(self.commit) { Err(malformed(BatchFlaw::Count)) } else { Ok(()) }

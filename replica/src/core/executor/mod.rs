@@ -22,7 +22,7 @@ use crate::digest::Digest;
 use crate::machine::StateMachine;
 pub use backlog::{BACKLOG_OPS_MAX, Backlog, MachineLoad, hang_timeout_ns};
 use job::{CurrentCall, SnapshotRequest};
-pub use job::{Job, Read, ReadKind, Results};
+pub use job::{Job, PinnedState, Read, ReadKind, Results};
 
 /// Batches in one job.
 const BATCHES_MAX: usize = 1024;
@@ -56,6 +56,8 @@ pub struct Executor<M> {
     summary: Summary,
     call: CurrentCall,
     snapshots: Vec<SnapshotRequest>,
+    /// The op after which to pin the state for the divergence check.
+    pub pin_at: Option<OpNumber>,
     /// A restored state that waits for the running job to end.
     replacement: Option<Service<M>>,
     /// The machine's files must not get ahead of the stored log (D15).
@@ -70,7 +72,15 @@ impl<M: StateMachine> Executor<M> {
         let waits_for_storage = is_on_disk && !ctx.planted(Plant::J3);
         let job = Box::new(Job::new(service));
         let (summary, snapshots, replacement) = Default::default();
-        Self { call: job.call.clone(), job: Some(job), summary, snapshots, replacement, waits_for_storage }
+        Self {
+            call: job.call.clone(),
+            job: Some(job),
+            summary,
+            snapshots,
+            pin_at: None,
+            replacement,
+            waits_for_storage,
+        }
     }
 
     /// The last op that may be applied.
@@ -145,6 +155,8 @@ impl<M: StateMachine> Executor<M> {
                 || !job.reads.is_empty()
                 || !self.snapshots.is_empty()
                 || job.retired.is_some()
+                || job.pins_state
+                || self.pin_at.is_some_and(|op| op <= state.applied())
         };
         self.job.as_deref().is_some_and(has_work) && state.role() != Role::Stopped
     }
@@ -162,6 +174,8 @@ impl<M: StateMachine> Executor<M> {
         if !job.reads.is_empty() {
             job.datagram_bytes = datagram_bytes();
         }
+        job.pins_state |= self.pin_at.take_if(|op| *op <= job.applied) == Some(job.applied);
+        job.commit = job.commit.min(self.pin_at.unwrap_or(limit));
         if !self.snapshots.is_empty() {
             // A snapshot must end where a batch does, or no log could continue it.
             match job.batches.front().filter(|_| state.last_applied_batch() < job.applied) {

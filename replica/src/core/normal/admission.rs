@@ -47,7 +47,9 @@ impl<M: StateMachine> Replica<M> {
     }
 
     fn admit_write(&mut self, caller: Caller, command: &[u8], conditions: Option<&Conditions>) -> Admission {
-        if !self.state.view_version().has_gated_writes() && self.service().machine().is_recent(command) {
+        if !self.state.view_version().has_gated_writes()
+            && self.ctx.screen(|| self.executor.idle_service().machine().is_recent(command)) != Some(false)
+        {
             self.upgrade_for(caller);
             return Admission::Dropped;
         }
@@ -110,17 +112,40 @@ impl<M: StateMachine> Replica<M> {
         }
     }
 
+    /// Logs that no copy of a write may be admitted any more, unless one was (W3).
+    pub(super) fn cancel_write(&mut self, caller: Caller, is_conditional: bool) {
+        let is_evicted = match self.deduplicate(caller, is_conditional) {
+            Novelty::Known => return,
+            novelty => matches!(novelty, Novelty::UnknownSession),
+        };
+        // The write may be among the inherited ops.
+        if self.has_unapplied_inheritance()
+            || !self.pipeline.push_cancellation(&self.ctx, &self.state, caller, is_evicted)
+        {
+            return self.reject_for_now(caller);
+        }
+        self.sessions.cancellations.insert(caller);
+    }
+
+    /// Handles a write that the state machine no longer takes for one, if that could be the effect of an earlier copy.
+    pub(super) fn answer_as_retry(&mut self, caller: Caller, is_conditional: bool) -> bool {
+        let is_known = matches!(self.deduplicate(caller, is_conditional), Novelty::Known);
+        let is_in_doubt = !is_known && self.has_unapplied_inheritance();
+        if is_in_doubt {
+            self.reject_for_now(caller);
+        }
+        is_known || is_in_doubt
+    }
+
+    #[inline]
+    fn deduplicate(&mut self, caller: Caller, is_conditional: bool) -> Novelty {
+        let service = self.executor.idle_service();
+        self.sessions.deduplicate(&mut self.ctx, &self.state, &self.peers, service, caller, is_conditional)
+    }
+
     /// If the write is not new, its client gets a reply now or when it commits.
     pub(super) fn is_new_write(&mut self, caller: Caller, is_conditional: bool) -> bool {
-        let service = self.executor.idle_service();
-        match self.sessions.deduplicate(
-            &mut self.ctx,
-            &self.state,
-            &self.peers,
-            service,
-            caller,
-            is_conditional,
-        ) {
+        match self.deduplicate(caller, is_conditional) {
             Novelty::New => return true,
             Novelty::Known => {}
             // The session's first write may be among the inherited ops.
@@ -144,11 +169,19 @@ impl<M: StateMachine> Replica<M> {
             |unapplied: usize| state_bytes.saturating_add((queued + command.len() + unapplied) as u64);
         let fits = |unapplied| needed(unapplied) <= max && machine.has_room_for(command, queued + unapplied);
         // The whole log is an upper bound for its unapplied part, which is worth a scan only near the limit.
-        let surely_fits = fits(log.payload_bytes());
+
         let scan = || log.entries_from(self.state.applied().next()).map(|entry| entry.payload.len()).sum();
-        let unapplied = if surely_fits { 0 } else { scan() };
+        let decide = || {
+            let surely_fits = fits(log.payload_bytes());
+            let unapplied = if surely_fits { 0 } else { scan() };
+            (unapplied, surely_fits || fits(unapplied) || !machine.grows(command))
+        };
+        let Some((unapplied, is_allowed)) = self.ctx.screen(decide) else {
+            self.reject_as_bad(caller);
+            return false;
+        };
         self.quota.is_reported &= needed(unapplied) > max / 8 * 7;
-        if surely_fits || fits(unapplied) || !machine.grows(command) {
+        if is_allowed {
             return true;
         }
         // After a restart the inherited ops are the whole log, whose size says little about the state.

@@ -113,6 +113,12 @@ impl<M: StateMachine> Replica<M> {
             let response = response.map(|range| &results.bytes[range]);
             self.sessions.complete(ctx, state, &self.peers, (client, request), response);
         }
+        while let Some(applied) = results.cancellations.pop() {
+            self.sessions.cancellations.complete(ctx, state, applied);
+        }
+        if let Some(pinned) = results.pinned.take() {
+            self.state_check.on_pinned(pinned);
+        }
         if let Some(fatal) = results.failure.take() {
             state.stop(ctx, fatal);
         }
@@ -123,6 +129,9 @@ impl<M: StateMachine> Replica<M> {
         bytes.clear();
         let (_, results) = self.executor.outcome();
         (results.reads, results.bytes) = (reads, bytes);
+        while let Some((read, cause)) = self.executor.outcome().1.failed_reads.pop() {
+            self.deliver_failed_read(&read, &cause);
+        }
     }
 
     fn deliver_read(&mut self, read: &Read, result: Option<&[u8]>) {
@@ -140,6 +149,10 @@ impl<M: StateMachine> Replica<M> {
                 self.sessions.offer_result(ctx, state, caller, result)
             }
             (kind, Some(result)) => {
+                if kind == ReadKind::Leader {
+                    // No other member could take over, so this one must not stay unready while it serves.
+                    self.backlog.clear_fault();
+                }
                 if kind == ReadKind::Leader && is_quick {
                     self.reads.cache.on_answered(ctx, caller, &read.query);
                 }

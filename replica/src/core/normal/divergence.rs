@@ -3,15 +3,81 @@
 //! The leader periodically broadcasts a [fingerprint](Service::fingerprint). A follower that has another one bisects the ops since
 //! they last agreed. Nobody can tell which replica is right, and stopping the followers could lose the group, so it only warns.
 
-use electrode::types::OpNumber;
+use electrode::types::{OpNumber, ReplicaId};
 
-use crate::core::context::Context;
 use crate::core::service::Service;
+use crate::core::{Context, News, Warning};
 use crate::machine::StateMachine;
 use crate::wire::peer::PeerMessage;
 
 /// Heartbeats between two fingerprints.
 const HEARTBEATS: u64 = 4;
+
+/// Responses can differ again and again during an upgrade. Their warnings are at least this far apart.
+const WARNING_INTERVAL_NS: u64 = 60_000_000_000;
+
+/// Whether this replica differs from its leader.
+#[derive(Debug, Default)]
+pub struct Alarm {
+    /// The ops at which fingerprints and digests were found to differ.
+    responses: Option<OpNumber>,
+    state: Option<OpNumber>,
+    withheld: Option<Warning>,
+    warn_at: u64,
+    has_warned: bool,
+}
+
+impl Alarm {
+    pub fn since(&self) -> Option<OpNumber> {
+        self.responses.into_iter().chain(self.state).min()
+    }
+
+    pub fn on_responses_differ(
+        &mut self,
+        ctx: &mut Context,
+        leader: ReplicaId,
+        agreed: OpNumber,
+        differ: OpNumber,
+    ) {
+        (self.responses, self.withheld) =
+            (Some(differ), Some(Warning::Diverged { me: ctx.config.me, leader, agreed, differ }));
+        self.poll_responses(ctx);
+    }
+
+    /// Emits a warning that is due. Returns whether the responses are known to differ.
+    pub fn poll_responses(&mut self, ctx: &mut Context) -> bool {
+        if let Some(warning) = self.withheld.take_if(|_| ctx.now >= self.warn_at) {
+            (self.warn_at, self.has_warned) = (ctx.now + WARNING_INTERVAL_NS, true);
+            ctx.warn(warning);
+        }
+        self.responses.is_some()
+    }
+
+    pub fn on_responses_agree(&mut self, ctx: &mut Context, op: OpNumber) {
+        if self.responses.take_if(|since| op >= *since).is_some() {
+            self.withheld = None;
+            self.report_if_clear(ctx);
+        }
+    }
+
+    pub fn on_states_differ(&mut self, ctx: &mut Context, leader: ReplicaId, op: OpNumber) {
+        if self.state.is_none() {
+            (self.state, self.has_warned) = (Some(op), true);
+            ctx.report(News::StateDiffers { leader, op });
+        }
+    }
+
+    pub fn on_states_agree(&mut self, ctx: &mut Context) {
+        self.state = None;
+        self.report_if_clear(ctx);
+    }
+
+    fn report_if_clear(&mut self, ctx: &mut Context) {
+        if self.since().is_none() && std::mem::take(&mut self.has_warned) {
+            ctx.report(News::Converged);
+        }
+    }
+}
 
 /// The fingerprint of `op`, or the oldest one if that is later.
 pub fn fingerprint(service: &Service<impl StateMachine>, op: OpNumber) -> Option<PeerMessage> {
@@ -59,6 +125,11 @@ pub enum Step {
 }
 
 impl Bisection {
+    /// Ignores the ops up to `agreed`.
+    pub fn after(agreed: OpNumber) -> Self {
+        Self { agreed, differ: None }
+    }
+
     /// Records whether the fingerprints of `op` are `equal`, if this replica has one. Both replicas have those from `oldest` on.
     pub fn record(&mut self, op: OpNumber, equal: Option<bool>, oldest: OpNumber) -> Step {
         let between = op > self.agreed && self.differ.is_none_or(|differ| op < differ);

@@ -12,7 +12,7 @@ use super::divergence::{Bisection, Step};
 use crate::core::log::LogEntry;
 use crate::core::plant::Plant;
 use crate::core::transfer::{Chunk, ChunkResult, Download};
-use crate::core::{Context, Intent, NEVER, News, Replica, Role, State, Warning};
+use crate::core::{Context, Intent, NEVER, News, Replica, Role, State};
 use crate::machine::StateMachine;
 use crate::wire::compat::STREAMS_LOG;
 use crate::wire::peer::PeerMessage;
@@ -229,16 +229,23 @@ impl<M: StateMachine> Replica<M> {
     ) {
         self.peers.send_info(&mut self.ctx, &self.state, leader);
         self.request_cluster_id();
-        let Some(service) = self.executor.service().filter(|_| self.diverged.is_none()) else {
+        let Some(service) = self.executor.service() else {
             return self.ctx.ignore();
         };
         let equal = service.fingerprint(op).map(|ours| ours == theirs);
+        if self.alarm.poll_responses(&mut self.ctx) {
+            self.follower.bisection = Bisection::after(op);
+            if equal == Some(true) {
+                self.alarm.on_responses_agree(&mut self.ctx, op);
+            }
+            return;
+        }
         match self.follower.bisection.record(op, equal, oldest.max(service.oldest_fingerprint())) {
             Step::Nothing => {}
             Step::Ask(op) => self.ctx.send(leader, PeerMessage::AskFingerprint { op }),
             Step::Found { agreed, differ } => {
-                self.diverged = Some(differ);
-                self.ctx.warn(Warning::Diverged { me: self.ctx.config.me, leader, agreed, differ });
+                self.follower.bisection = Bisection::after(op.max(differ));
+                self.alarm.on_responses_differ(&mut self.ctx, leader, agreed, differ);
             }
         }
     }

@@ -332,12 +332,12 @@ impl<M: StateMachine> Replica<M> {
         if (is_isolated || self.is_stalled()) && voters.size() > 2 {
             self.ctx.counters.steps_down += 1;
             self.leave_for(self.state.next_view(), Departure::Alone);
-        } else if self.machine_load().is_hung
-            && let Some(view) = self.successor_view(None)
-            && !self.peers[self.state.leader_of(view)].is_backlogged(&self.ctx)
+        } else if let load = self.machine_load()
+            && (load.is_hung || load.is_failing)
         {
-            self.ctx.counters.steps_down += 1;
-            self.leave_for(view, Departure::Handover);
+            self.step_aside();
+        } else {
+            self.state_check_tick();
         }
     }
 

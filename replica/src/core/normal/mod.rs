@@ -5,13 +5,17 @@ mod apply;
 mod check_quorum;
 mod deferred;
 mod divergence;
+mod faults;
 mod follower;
 mod leader;
 mod requests;
+mod state_check;
 mod store;
 
 pub use admission::Quota;
 pub use deferred::Deferred;
+pub use divergence::Alarm;
 pub use follower::Follower;
 pub use leader::Leader;
+pub use state_check::StateCheck;
 pub use store::SnapshotTrigger;

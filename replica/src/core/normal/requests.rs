@@ -6,13 +6,15 @@ use electrode::endpoint::Rests;
 use electrode::types::{OpNumber, ReplicaId, View};
 
 use crate::core::executor::{Read, ReadKind};
-use crate::core::read::{Asked, cache_entry};
+use crate::core::read::{Asked, cache_entry, is_query};
 use crate::core::service::Service;
 use crate::core::sessions::Caller;
 use crate::core::{Replica, Role};
 use crate::machine::{Changes, StateMachine, Verb};
+use crate::wire::cancellation::Cancellation;
 use crate::wire::message::{
-    ClientReply, ClientRequest, Conditions, GetCopy, Have, LOCAL, Packet, Part, READ, ReplyStatus,
+    COPY_HEADER_BYTES, ClientReply, ClientRequest, Conditions, CopyPart, GetCopy, Have, LOCAL, Packet, Part,
+    READ, ReplyStatus,
 };
 use crate::wire::place::Place;
 
@@ -84,7 +86,9 @@ impl<M: StateMachine> Replica<M> {
         self.ctx.advance(now);
         let caller =
             Caller { address: from, client: part.client, request: part.request, attempt: part.attempt };
-        if !self.state.is_leader() {
+        if part == Cancellation::request(part.client, part.request & !READ) {
+            self.route(caller, &[], conditions, false);
+        } else if !self.state.is_leader() {
             if part.asks {
                 self.ctx.counters.requests += 1;
                 self.reject_as_non_leader(caller);
@@ -142,6 +146,10 @@ impl<M: StateMachine> Replica<M> {
         if !self.state.has_log() {
             return self.ctx.ignore();
         }
+        if self.donor.has_failed(now) || self.backlog.load(now).is_hung {
+            let refusal = CopyPart::refusal(question.nonce);
+            return self.ctx.send_datagram(from, COPY_HEADER_BYTES, |out| refusal.encode(out));
+        }
         self.donor.on_get_copy(&mut self.ctx, &self.state, &mut self.executor, from, question);
     }
 
@@ -158,8 +166,18 @@ impl<M: StateMachine> Replica<M> {
         let is_valid =
             caller.request != 0 && caller.client != 0 && command.len() <= self.ctx.config.command_bytes_max();
         let asked = if caller.request & READ == 0 { Verb::Write } else { Verb::Read };
-        match self.service().machine().check(command, asked).filter(|_| is_valid) {
-            Some(verb) if self.is_too_new(command) => {
+        let is_write = is_valid && asked == Verb::Write;
+        if is_write && caller.attempt == Cancellation::ATTEMPT && command.is_empty() {
+            self.cancel_write(caller, conditions.is_some());
+            return false;
+        }
+        let (machine, version) = (self.executor.idle_service().machine(), self.protocol_version());
+        let classify =
+            || Some((machine.check(command, asked)?, machine.required_protocol_version(command) > version));
+        let (verb, is_too_new) = self.ctx.screen(classify).flatten().filter(|_| is_valid).unzip();
+        match verb {
+            None | Some(Verb::Read) if is_write && self.answer_as_retry(caller, conditions.is_some()) => {}
+            Some(verb) if is_too_new == Some(true) => {
                 // A leader that missed the upgrade can have inherited the write.
                 if verb == Verb::Read || self.is_new_write(caller, conditions.is_some()) {
                     self.reject_as_bad(caller);
@@ -178,11 +196,6 @@ impl<M: StateMachine> Replica<M> {
             _ => self.reject_as_bad(caller),
         }
         false
-    }
-
-    /// Whether the request needs a newer protocol version than the group's. No job may be running.
-    fn is_too_new(&self, request: &[u8]) -> bool {
-        self.service().machine().required_protocol_version(request) > self.protocol_version()
     }
 
     fn reject_as_non_leader(&mut self, caller: Caller) {
@@ -225,8 +238,7 @@ impl<M: StateMachine> Replica<M> {
             && state.is_loaded()
             && let Some((ready, machine)) = self.executor.reads()
             && (ready.len() as u64) < ctx.config.window_ops
-            && machine.check(query, Verb::Read) == Some(Verb::Read)
-            && machine.required_protocol_version(query) <= state.version().0
+            && ctx.screen(|| is_query(machine, state, query)) == Some(true)
         {
             let (query, time_ms) = (ctx.payloads.copy(query), self.time.extrapolated_ms(ctx.now));
             ready.push_back(Read { kind: ReadKind::Stale, caller, query, time_ms });
@@ -237,8 +249,10 @@ impl<M: StateMachine> Replica<M> {
     }
 
     fn read_as_follower(&mut self, caller: Caller, query: &[u8]) -> bool {
-        let service = self.executor.service().filter(|_| self.state.is_follower() && !self.is_too_new(query));
-        service.is_some_and(|service| self.reads.quorum.push(&mut self.ctx, service.machine(), caller, query))
+        let service = self.executor.service().filter(|_| self.state.is_follower());
+        service.is_some_and(|service| {
+            self.reads.quorum.push(&mut self.ctx, &self.state, service.machine(), caller, query)
+        })
     }
 
     pub(in crate::core) fn advance_quorum_reads(&mut self) {

@@ -16,12 +16,18 @@ use super::context::Context;
 use super::executor::{Read, ReadKind};
 use super::sessions::Caller;
 use super::state::State;
-use crate::machine::StateMachine;
+use crate::machine::{StateMachine, Verb, expiry_ms};
 pub use cache::{Asked, cache_entry};
 pub use lease::LeaseGrant;
 
 /// Query bytes that may wait at the leader.
 const WAITING_BYTES_MAX: usize = 64 << 20;
+
+/// Whether a request is a query that the group's protocol version allows.
+pub fn is_query(machine: &impl StateMachine, state: &State, request: &[u8]) -> bool {
+    machine.check(request, Verb::Read) == Some(Verb::Read)
+        && machine.required_protocol_version(request) <= state.version().0
+}
 
 /// All read state. It ends with the replica's role.
 #[derive(Debug, Default)]
@@ -67,7 +73,7 @@ impl Reads {
     }
 
     pub fn depend_on_time(&self, machine: &impl StateMachine) -> bool {
-        self.waiting.iter().any(|(_, _, query)| machine.ends_ms(query).is_some())
+        self.waiting.iter().any(|(_, _, query)| expiry_ms(machine, query).is_some())
     }
 
     /// Passes on the reads that wait for an op up to `confirmed`. Stops at one whose result has expired by `time_ms`, because only an op
@@ -80,7 +86,7 @@ impl Reads {
         time_ms: Option<u64>,
     ) {
         let has_expired =
-            |query: &[u8]| time_ms.is_some_and(|now| machine.ends_ms(query).is_some_and(|end| end <= now));
+            |query: &[u8]| time_ms.is_some_and(|now| expiry_ms(machine, query).is_some_and(|end| end <= now));
         while self.waiting.front().is_some_and(|(op, _, query)| *op <= confirmed && !has_expired(query))
             && let Some((_, caller, query)) = self.waiting.pop_front()
         {

@@ -15,7 +15,7 @@ use crate::core::executor::{Read, ReadKind};
 use crate::core::plant::Plant;
 use crate::core::sessions::Caller;
 use crate::core::state::State;
-use crate::machine::{StateMachine, Verb};
+use crate::machine::StateMachine;
 use crate::wire::message::{LOCAL, READ};
 use crate::wire::voters::Electorate;
 
@@ -84,6 +84,7 @@ impl QuorumReads {
     pub fn push(
         &mut self,
         ctx: &mut Context,
+        state: &State,
         machine: &impl StateMachine,
         caller: Caller,
         query: &[u8],
@@ -92,8 +93,8 @@ impl QuorumReads {
             && caller.request & (READ | LOCAL) == READ
             && ctx.now >= self.paused_until
             && self.count < ctx.config.window_ops
-            && machine.check(query, Verb::Read) == Some(Verb::Read)
-            && machine.ends_ms(query).is_none();
+            && ctx.screen(|| super::is_query(machine, state, query) && machine.ends_ms(query).is_none())
+                == Some(true);
         if accepts {
             let sent = self.open.as_mut().filter(|_| ctx.planted(Plant::P28));
             sent.map_or(&mut self.queued, |open| &mut open.reads).push((caller, ctx.payloads.copy(query)));

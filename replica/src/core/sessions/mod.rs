@@ -3,6 +3,7 @@
 //! It ends with the leadership, and clients then start again. The replicated part is the [client table](super::client_table).
 
 mod caller;
+mod cancellations;
 mod reorder;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,6 +25,7 @@ use crate::wire::message::{
     ClientReply, Have, PART_HEADER_BYTES, Part, ReplyStatus, Sack, window, window_end,
 };
 pub use caller::{Caller, fitting};
+use cancellations::Cancellations;
 pub use reorder::EarlyWrite;
 use reorder::ReorderBuffer;
 
@@ -41,6 +43,7 @@ pub struct Sessions {
     /// The sessions and numbers of the conditional writes in flight.
     conditional: BTreeSet<(u64, u64)>,
     pub early: ReorderBuffer,
+    pub cancellations: Cancellations,
     assemblies: Assemblies,
     results: Results,
     validator: Validator,
@@ -50,7 +53,8 @@ pub struct Sessions {
 
 impl Sessions {
     /// Call when the role has changed.
-    pub fn reset(&mut self) {
+    pub fn reset(&mut self, ctx: &Context, state: &State) {
+        self.cancellations = Cancellations::inherited(ctx, state);
         (self.in_flight, self.conditional, self.early, self.assemblies, self.results) = Default::default();
     }
 
@@ -65,7 +69,7 @@ impl Sessions {
         self.early.expire(now);
     }
 
-    /// Looks a write up, and answers it if it is stale or already applied.
+    /// Looks a write up, and answers it if it is stale, cancelled or already applied.
     pub fn deduplicate(
         &mut self,
         ctx: &mut Context,
@@ -88,6 +92,18 @@ impl Sessions {
                 ctx.counters.requests_in_flight += 1;
                 return Novelty::Known;
             }
+        };
+        let is_open = matches!(lookup, Lookup::New | Lookup::Unknown);
+        let lookup = match service.cancellation(client).filter(|_| is_open && !ctx.planted(Plant::W4)) {
+            Some(last) if request == last.request => {
+                cancellations::confirm(ctx, state, caller, last);
+                return Novelty::Known;
+            }
+            Some(last) if request < last.request => Lookup::Stale,
+            _ if is_open && self.cancellations.wait(caller) => return Novelty::Known,
+            // The table would evict a later write of the session after this cancellation.
+            Some(last) if !last.is_evicted => Lookup::New,
+            _ => lookup,
         };
         match lookup {
             Lookup::Unknown if request != 1 || service.was_evicted(client) => return Novelty::UnknownSession,

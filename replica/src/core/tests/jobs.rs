@@ -195,7 +195,7 @@ fn a_machine_on_disk_applies_only_stored_ops() {
 
     for plants in [Plants::NONE, Plant::J3.into()] {
         let config = ReplicaConfig { durable: true, plants, ..config(1, 3) };
-        let machines = OnDisk::maker("unopened".into(), true, FileCounter::open);
+        let machines = OnDisk::maker("unopened".into(), crate::on_disk::Lifetime::Durable, FileCounter::open);
         let mut replica = crate::core::Replica::start_with(0, config, Memory::Nothing, machines).unwrap();
         for message in [
             PeerMessage::Founding { number: 0, answers: life(1), asks: false },

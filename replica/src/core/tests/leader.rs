@@ -139,7 +139,7 @@ fn one_request_a_prepare_pipelines_up_to_the_window() {
     assert_eq!(prepares(&actions), [(1, 1), (2, 2), (3, 3)]);
     let refused = |client, why: &[u8]| (client, ReplyStatus::TryAgain, why.to_vec());
     assert_eq!(replies(&actions), [], "two wait in the backlog");
-    let late = replica.ctx.config.leader_timeout_ns;
+    let late = hang_timeout_ns(replica.config());
     ask(&mut replica, late, 6, 1, &set("v"));
     assert_eq!(
         replies(&drain(&mut replica)),
@@ -154,6 +154,20 @@ fn one_request_a_prepare_pipelines_up_to_the_window() {
     drain(&mut replica);
     ask(&mut replica, late, 6, 1, &set("v"));
     assert_eq!(prepares(&drain(&mut replica)), [(6, 6)], "told to try again means that nothing was done");
+}
+
+#[test]
+fn writes_wait_for_seconds_in_order_while_the_backlog_moves() {
+    let mut replica =
+        leading_with(ReplicaConfig { batching: Batching::One, window_ops: 100, ..config(0, 3) });
+    (1..=1000).for_each(|client| ask(&mut replica, 0, client, 1, &set("v")));
+    for done in 0..3000 {
+        let (now, client) = (2 * MS * done, done % 1000 + 1);
+        assert_eq!(replies(&drain(&mut replica)), []);
+        replica.on_quorum(now, op(done + 1));
+        assert_eq!(replies(&drain(&mut replica))[0].0, client as u16);
+        ask(&mut replica, now, client, done / 1000 + 2, &set("v"));
+    }
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 mod absence;
 mod amplification;
+mod cancellation;
 mod capacity;
 mod clocks;
 mod compare;
@@ -46,7 +47,7 @@ use crate::wire::batch::{self, BatchEntry};
 use crate::wire::message::{ClientRequest, Packet, ReplyStatus};
 use crate::wire::peer::{PeerMessage, Refusal};
 use bytes::Bytes;
-use electrode::types::{ReplicaId, ReplicaSet, View};
+use electrode::types::{OpNumber, ReplicaId, ReplicaSet, View};
 use std::net::SocketAddr;
 
 /// What is replicated does not matter here.

@@ -48,7 +48,8 @@ fn run(seed: u64, scenario: Scenario) -> (Vec<Result<Vec<u8>, WriteError>>, Opti
     let mut cluster = ClusterConfig::new(1, (1..=3).map(address).collect());
     cluster.payload_bytes_max = 400;
     let timeout_ms = if scenario.has_outage { 2000 } else { 30_000 };
-    let mut calls = Calls::new(Group::new(&cluster).with_timeout(Duration::from_millis(timeout_ms)), 0);
+    let mut calls =
+        Calls::new(Group::new(&cluster).with_timeout(Duration::from_millis(timeout_ms)), 0, WRITES.into());
     let mut consumer = Consumer::new(WRITES.into()).unwrap();
     let mut writer = Writer::raw(&consumer.queue);
     if scenario.is_fenced {

@@ -29,6 +29,8 @@ const IDLE_NS: u64 = 10_000_000_000;
 const RESTORE_MIB_NS: u64 = 50_000_000;
 /// A member that makes no progress for this many of its longest retry intervals yields to one that waits.
 const STALLED_RETRIES: u64 = 3;
+/// The same time for a member that waits for its restore. It doubles with each one that yields, so slow ones finish in the end.
+const RESTORE_PAUSE_NS: u64 = 30_000_000_000;
 /// A reader that gets nothing from the encoder for this long is told to wait.
 const KEEPALIVE_NS: u64 = 50_000_000;
 /// How often the encoder is polled.
@@ -91,6 +93,11 @@ impl OutgoingSnapshot {
         }
     }
 
+    /// A member that waits for its restore keeps requesting the end of the snapshot.
+    fn is_restoring(&self, now: u64) -> bool {
+        self.total_bytes() == Some(self.offset) && now < self.requested_at + IDLE_NS / 10
+    }
+
     fn is_encoded(&self) -> bool {
         self.stream.as_ref().is_some_and(SnapshotStream::is_written)
     }
@@ -117,6 +124,9 @@ pub struct Donor {
     snapshots: Vec<OutgoingSnapshot>,
     /// No snapshot is encoded before this time, because the last one failed.
     retry_at: u64,
+    /// That snapshot was for a member or a backup.
+    is_donation_failed: bool,
+    yielded_restores: u32,
     /// The network device spreads the chunks over time, at `bytes_per_s`.
     device_paces: bool,
     bytes_per_s: Option<NonZeroU64>,
@@ -308,13 +318,19 @@ impl Donor {
             return None;
         }
         // A stalled member yields to any member, and a learner yields to a voter. It starts again later.
+        let restore_pause_ns = RESTORE_PAUSE_NS << self.yielded_restores.min(10);
         let yields = |out: &OutgoingSnapshot| {
-            let is_stalled =
-                out.stream.is_some() && now >= out.advanced_at + STALLED_RETRIES * ctx.config.resend_max_ns;
+            let pause_ns = if out.is_restoring(now) {
+                restore_pause_ns
+            } else {
+                STALLED_RETRIES * ctx.config.resend_max_ns
+            };
+            let is_stalled = out.stream.is_some() && now >= out.advanced_at + pause_ns;
             let members = reader.member().zip(out.reader.member());
             members.is_some_and(|(new, old)| is_stalled || (voters.has(new) && !voters.has(old)))
         };
-        self.snapshots.retain(|out| out.is_encoded() || !yields(out));
+        let yielded = self.snapshots.extract_if(.., |out| !out.is_encoded() && yields(out));
+        self.yielded_restores += yielded.filter(|out| out.is_restoring(now)).count() as u32;
         // The memory bound allows a copy of the state for one member and one client.
         if self
             .snapshots
@@ -396,6 +412,16 @@ impl Donor {
 
     pub fn on_encoding_failed(&mut self, now: u64) {
         self.snapshots.retain(|out| out.stream.is_some());
-        self.retry_at = now + IDLE_NS;
+        (self.retry_at, self.is_donation_failed) = (now + IDLE_NS, false);
+    }
+
+    /// Follows [`Self::on_encoding_failed`] if a reader waited for the snapshot.
+    pub fn abandon(&mut self, stalled: Option<OpNumber>) {
+        self.snapshots.retain(|out| Some(out.op) != stalled);
+        self.is_donation_failed = true;
+    }
+
+    pub fn has_failed(&self, now: u64) -> bool {
+        self.is_donation_failed && now < self.retry_at
     }
 }

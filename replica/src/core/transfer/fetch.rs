@@ -13,6 +13,7 @@ use electrode::types::{OpNumber, ReplicaId, View};
 use super::{IncomingSnapshot, Restorer};
 use crate::core::config::WINDOW_BYTES_MAX;
 use crate::core::context::{Context, NEVER};
+use crate::core::executor::hang_timeout_ns;
 use crate::core::log::LogEntry;
 use crate::core::news::News;
 use crate::core::snapshot::RETAINED_BYTES;
@@ -28,6 +29,8 @@ pub(super) const BLOCK_BYTES: u64 = 32 * 1024;
 const REPORT_NS: u64 = 5_000_000_000;
 /// How often a download checks a restore that it waits for.
 const POLL_NS: u64 = 1_000_000;
+/// How often it tells the donor to keep the snapshot meanwhile.
+const KEEPALIVE_NS: u64 = 100_000_000;
 
 fn requester(ctx: &Context, start: u64) -> Requester {
     let timeout = ctx.config.repair_retry_ns..=ctx.config.resend_max_ns;
@@ -161,6 +164,7 @@ impl Fetch {
             return false;
         }
         if self.fetched.snapshot.take().is_some() {
+            ctx.report(News::TransferRestarts);
             // The outdated state makes room for the next one.
             self.fetched.entries.clear();
             self.early.clear();
@@ -218,12 +222,23 @@ pub struct Download {
     report_at: u64,
     /// While the restore is behind: since when, and when to check it next.
     waiting: Option<(u64, u64)>,
+    keepalive_at: u64,
+    is_stalled: bool,
 }
 
 impl Download {
     pub fn new(ctx: &Context) -> Self {
         let (requester, report_at) = (requester(ctx, 0), ctx.now + REPORT_NS);
-        Self { op: OpNumber(0), snapshot: None, total_bytes: 0, requester, report_at, waiting: None }
+        Self {
+            op: OpNumber(0),
+            snapshot: None,
+            total_bytes: 0,
+            requester,
+            report_at,
+            waiting: None,
+            keepalive_at: 0,
+            is_stalled: false,
+        }
     }
 
     pub fn status(&self) -> Option<Transfer> {
@@ -235,12 +250,20 @@ impl Download {
         self.waiting.map(|(_, poll_at)| poll_at).or(self.requester.deadline()).unwrap_or(NEVER)
     }
 
+    pub fn is_stalled(&self) -> bool {
+        self.is_stalled
+    }
+
     pub fn waiting_since(&self) -> Option<u64> {
         self.waiting.map(|(since, _)| since)
     }
 
     /// Sends the requests that are due. They stay close enough together for the donor to repeat the oldest block.
     pub fn request(&mut self, ctx: &mut Context, donor: ReplicaId) {
+        if self.waiting_since().is_some_and(|since| ctx.now >= since.max(self.keepalive_at) + KEEPALIVE_NS) {
+            self.keepalive_at = ctx.now;
+            ctx.send(donor, PeerMessage::GetSnapshot { op: self.op, offset: self.total_bytes });
+        }
         let reach = self.requester.received() / BLOCK_BYTES * BLOCK_BYTES + RETAINED_BYTES - BLOCK_BYTES;
         let end = self.total_bytes.clamp(BLOCK_BYTES, reach);
         while self.waiting.is_none()
@@ -259,6 +282,9 @@ impl Download {
     ) -> Option<ChunkResult> {
         let Some(chunk) = chunk else { return self.poll(ctx) };
         if chunk.op > self.op && chunk.offset == 0 {
+            if self.snapshot.is_some() {
+                ctx.report(News::TransferRestarts);
+            }
             // The donor has a newer snapshot, and answers any request with its first block.
             *self = Self { op: chunk.op, report_at: self.report_at, ..Self::new(ctx) };
             self.requester.next_request(ctx.now, BLOCK_BYTES, BLOCK_BYTES, BLOCK_BYTES as u32);
@@ -267,7 +293,7 @@ impl Download {
         if chunk.op == self.op && chunk.total_bytes == 0 {
             // The donor is still encoding.
             self.requester.on_keepalive(ctx.now);
-            return Some(ChunkResult::Partial);
+            return self.waiting.is_none().then_some(ChunkResult::Partial);
         }
         let end = chunk.offset.checked_add(chunk.bytes.len() as u64)?;
         if chunk.op != self.op || !self.requester.on_received(ctx.now, chunk.offset..end) {
@@ -291,6 +317,11 @@ impl Download {
         let bytes = self.requester.received();
         let keeps_up = self.snapshot.as_mut()?.feed(bytes, !ctx.polls_restores);
         self.waiting = (!keeps_up).then(|| (self.waiting_since().unwrap_or(ctx.now), ctx.now + POLL_NS));
+        let waited = self.waiting_since().map_or(0, |since| ctx.now - since);
+        let was_stalled = std::mem::replace(&mut self.is_stalled, waited >= hang_timeout_ns(&ctx.config));
+        if self.is_stalled && !was_stalled {
+            ctx.report(News::SlowRestore { ms: waited / 1_000_000 });
+        }
         if keeps_up && bytes >= self.total_bytes {
             return self.snapshot.take().map(ChunkResult::Complete);
         }

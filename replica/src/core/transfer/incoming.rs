@@ -20,12 +20,10 @@ use electrode::types::OpNumber;
 
 use crate::core::service::Service;
 use crate::core::snapshot::{PART_BYTES, Staged, Staging};
-use crate::machine::{Maker, StateMachine, message_of};
+use crate::machine::{Maker, STACK_BYTES, StateMachine, guarded, message_of};
 
 /// Enough to keep receiving while the storage syncs.
 const QUEUED_BYTES: usize = 8 << 20;
-/// That of a main thread, because decoders recurse.
-const STACK_BYTES: usize = 8 << 20;
 const PART: u64 = PART_BYTES as u64;
 
 /// A restored `Service`, whose type is erased so that the protocol's components need no type parameter.
@@ -223,7 +221,8 @@ impl IncomingSnapshot {
             Worker::Thread { queue, thread } => (queue, thread),
             Worker::Deferred { .. } if self.is_abandoned.load(Ordering::Relaxed) => return None,
             Worker::Deferred { bytes, restore } => {
-                return Some(restore.into_inner().ok()?(&mut iter::once(bytes)));
+                let restore = restore.into_inner().ok()?;
+                return Some(guarded(|| restore(&mut iter::once(bytes))).unwrap_or_else(Err));
             }
         };
         drop(queue);

@@ -118,9 +118,11 @@ impl<M: StateMachine> Driver<M> {
                 // Otherwise whoever logs does so.
                 Action::Acknowledge { op } if !self.endpoint.keeps_log() => self.endpoint.acknowledge(op)?,
                 Action::Acknowledge { .. } => {}
-                Action::EncodeSnapshot(snapshot) if snapshot.in_parts => self.encoder.write(snapshot),
-                Action::EncodeSnapshot(snapshot) => {
-                    if let Some(snapshot) = self.storage.write_snapshot(snapshot)? {
+                Action::EncodeSnapshot(mut snapshot) => {
+                    self.background.supervise(&mut snapshot.image, snapshot.in_parts.then_some(snapshot.op));
+                    if snapshot.in_parts {
+                        self.encoder.write(snapshot);
+                    } else if let Some(snapshot) = self.storage.write_snapshot(snapshot)? {
                         self.encoder.encode(snapshot);
                     }
                 }
@@ -169,7 +171,7 @@ fn send_replies<'a>(
         return endpoint.send_messages(to, replies);
     }
     if let Some(local) = local {
-        replies.into_iter().for_each(|reply| local.reply(to, reply));
+        local.reply(to, replies.into_iter());
     }
     Ok(())
 }

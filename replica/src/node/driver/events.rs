@@ -24,7 +24,7 @@ pub type Operator = dyn FnMut(Notice<'_>) + Send;
 pub enum Notice<'a> {
     /// An informational event.
     News(&'a str),
-    /// A problem that does not stop the member.
+    /// A problem, or the cause of a stop.
     Warning(&'a str),
 }
 

@@ -5,13 +5,16 @@
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
 use electrode::types::View;
 
 use crate::client::calls::Calls;
+use crate::client::handout::{Answer, hand_out};
 use crate::client::packets::Packets;
-use crate::client::queue::Consumer;
+use crate::client::queue::{Consumer, Request, lock};
 use crate::core::Replica;
 use crate::machine::StateMachine;
 use crate::node::local::LocalTransport;
@@ -39,9 +42,12 @@ pub(super) fn deliver<M: StateMachine>(replica: &mut Replica<M>, now: u64, from:
 pub(crate) struct Local {
     pub transport: LocalTransport,
     pub consumer: Consumer,
-    /// The node's own sessions. A driver without a node has neither these nor a status.
-    pub calls: Option<Calls>,
+    /// The node's own sessions, shared with its watchdog. A driver without a node has neither these nor a status.
+    pub calls: Option<Arc<Mutex<Calls>>>,
+    answered: Vec<(Request, Answer)>,
     pub status: Option<StatusPublisher>,
+    /// Shows the watchdog that the timers of the calls run.
+    pub polls: Arc<AtomicU64>,
     replies: Packets,
     /// The view whose leader the calls were directed to.
     view: Option<View>,
@@ -53,7 +59,17 @@ impl Local {
     pub fn new(requests_max: usize) -> io::Result<Self> {
         let consumer = Consumer::new(requests_max)?;
         let (transport, replies) = (LocalTransport::new(consumer.queue.clone()), Packets::default());
-        Ok(Self { transport, consumer, calls: None, status: None, replies, view: None, now: Instant::now() })
+        Ok(Self {
+            transport,
+            consumer,
+            calls: None,
+            answered: Vec::new(),
+            status: None,
+            polls: Arc::default(),
+            replies,
+            view: None,
+            now: Instant::now(),
+        })
     }
 
     pub fn begin_step(&mut self) {
@@ -64,54 +80,54 @@ impl Local {
 
     /// When a call next needs a retry or times out.
     pub fn deadline(&self) -> Option<Instant> {
-        self.calls.as_ref()?.deadline()
+        lock(self.calls.as_ref()?).deadline()
     }
 
     /// Takes what was submitted and runs the timers of the calls. Returns the numbers of requests and of packets.
     pub fn poll<M: StateMachine>(&mut self, replica: &mut Replica<M>, now: u64) -> (usize, usize) {
+        // Requests leave the queue under this lock, so the watchdog cannot reorder them.
+        let calls = self.calls.as_deref().map(lock);
         let (requests, packets) = self.consumer.take();
         let counts = (requests.len(), packets.count());
+        if let Some(mut calls) = calls {
+            if requests.len() > 0 && calls.deadline().is_none() {
+                self.now = Instant::now();
+            }
+            requests.for_each(|request| calls.begin(request, self.now));
+            let view = replica.is_led().then(|| replica.view());
+            if std::mem::replace(&mut self.view, view) != view && view.is_some() {
+                calls.turn_to(replica.leader().index(), self.now);
+            }
+            calls.on_time(self.now);
+        }
+        self.polls.store(self.polls.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
         packets.iter().for_each(|(slot, payload)| deliver(replica, now, address_of(slot), payload));
-        let Some(calls) = &mut self.calls else { return counts };
-        if requests.len() > 0 && calls.deadline().is_none() {
-            self.now = Instant::now();
-        }
-        requests.for_each(|request| calls.begin(request, self.now));
-        let view = replica.is_led().then(|| replica.view());
-        if std::mem::replace(&mut self.view, view) != view && view.is_some() {
-            calls.turn_to(replica.leader().index(), self.now);
-        }
-        calls.on_time(self.now);
         counts
     }
 
     /// Passes a response to the node's own sessions. Returns whether it was for one of them.
     pub fn on_packet(&mut self, packet: &Packet<'_>) -> bool {
-        self.calls.as_mut().is_some_and(|calls| calls.on_packet(packet, self.now))
+        !matches!(packet, Packet::Request(_) | Packet::Peer(_))
+            && self.calls.as_ref().is_some_and(|calls| lock(calls).on_packet(packet, self.now))
     }
 
-    /// Takes a response of this replica to a local address.
-    pub fn reply(&mut self, to: SocketAddr, payload: &[u8]) {
+    /// Takes responses of this replica to a local address.
+    pub fn reply<'a>(&mut self, to: SocketAddr, payloads: impl Iterator<Item = &'a [u8]>) {
         let IpAddr::V4(address) = to.ip() else { return };
         if let Some(slot) = address.to_bits().checked_sub(1) {
-            self.replies.push(slot as usize, payload);
-        } else if let Ok(packet) = Packet::parse(payload) {
-            self.on_packet(&packet);
+            payloads.for_each(|payload| self.replies.push(slot as usize, payload));
+        } else if let Some(mut calls) = self.calls.as_deref().map(lock) {
+            payloads.flat_map(Packet::parse).for_each(|packet| _ = calls.on_packet(&packet, self.now));
         }
     }
 
     /// Wakes the clients that have responses.
     pub fn flush(&mut self) {
-        if let Some(calls) = &mut self.calls {
-            calls.offer_to(&self.consumer.queue.busy_poll);
-            calls.wake_callers();
+        if let Some(calls) = &self.calls {
+            lock(calls).swap_answered(&mut self.answered);
+            self.consumer.queue.busy_poll.offer(&mut self.answered);
+            hand_out(&mut self.answered);
         }
         self.transport.complete(&mut self.replies);
-    }
-
-    /// Fails all current and future calls.
-    pub fn close(mut self, reason: &str) {
-        self.consumer.close(reason);
-        self.calls.iter_mut().for_each(|calls| calls.stop(reason));
     }
 }

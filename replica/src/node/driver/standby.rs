@@ -12,7 +12,6 @@ use std::time::Duration;
 use super::run::{Outcome, Shared, sleep};
 use super::{Driver, DriverError, io_error};
 use crate::client::queue::belong_to;
-use crate::core::hang_timeout_ns;
 use crate::machine::StateMachine;
 use crate::node::app_thread::AppThread;
 
@@ -21,14 +20,22 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// A reload may shorten the heartbeat interval, so a long one does not lengthen the checks.
 const CHECK_INTERVAL_MAX: Duration = Duration::from_millis(25);
 
+/// How the loop has ended.
+pub(crate) struct Ended<M> {
+    pub driver: Driver<M>,
+    pub outcome: Outcome,
+    /// The loop's thread, which may still be in a job.
+    pub(in crate::node) thread: Option<AppThread<Result<(), DriverError>>>,
+}
+
 impl<M: StateMachine> Driver<M> {
-    /// Runs the loop on a new thread, with this one as its standby. When it ends, `close` gets the driver, even during a job.
-    /// This then waits for that job, unless it hangs.
+    /// Runs the loop on a new thread, with this one as its standby, which calls `gives_up` often. If that returns true, this returns
+    /// `None`, and the driver is released whenever the loop ends.
     pub(crate) fn run_with_standby(
         self,
         control: impl Fn(&mut Self) -> Option<Duration> + Clone + Send + 'static,
-        close: impl FnOnce(Self, Outcome),
-    ) {
+        gives_up: &mut dyn FnMut() -> bool,
+    ) -> Option<Ended<M>> {
         let config = self.replica.config();
         let name = format!("electrode-node-{}", config.me);
         let interval = Duration::from_nanos(config.heartbeat_ns / 2).clamp(POLL_INTERVAL, CHECK_INTERVAL_MAX);
@@ -42,7 +49,8 @@ impl<M: StateMachine> Driver<M> {
         let (readiness, mut thread) = match readiness.and_then(|fd| Ok((fd, AppThread::spawn(name, run)?))) {
             Ok(started) => started,
             Err(error) => {
-                return close(shared.take(), Ok(Err(io_error("starting the node's thread")(error))));
+                let outcome = Ok(Err(io_error("starting the node's thread")(error)));
+                return Some(Ended { driver: shared.take(), outcome, thread: None });
             }
         };
         let mut seen = 0;
@@ -50,18 +58,26 @@ impl<M: StateMachine> Driver<M> {
             if let Some(outcome) = thread.join_within(interval) {
                 break (shared.take(), outcome);
             }
+            if gives_up() {
+                let release = move || {
+                    thread.join_within(Duration::MAX);
+                    shared.take().release(())
+                };
+                let _ = AppThread::spawn("electrode-release".into(), release);
+                return None;
+            }
             let job = shared.running_job.load(Ordering::Relaxed);
             if std::mem::replace(&mut seen, job) == job
                 && job != 0
-                && let Some(ended) = stand_in(&shared, job, &readiness, &mut &control)
+                && let Some(ended) = stand_in(&shared, job, &readiness, &mut |driver| {
+                    gives_up();
+                    control(driver)
+                })
             {
                 break ended;
             }
         };
-        let wait_ns =
-            if driver.replica.machine_load().is_hung { 0 } else { hang_timeout_ns(driver.replica.config()) };
-        close(driver, outcome);
-        thread.join_within(Duration::from_nanos(wait_ns));
+        Some(Ended { driver, outcome, thread: Some(thread) })
     }
 
     /// Returns how long to sleep, or `None` to stop.

@@ -77,6 +77,11 @@ pub struct CopyPart<'a> {
 }
 
 impl<'a> CopyPart<'a> {
+    /// The member cannot encode its state. Older clients take this for a request to wait.
+    pub(crate) fn refusal(nonce: u64) -> Self {
+        Self { nonce, op: OpNumber(0), total_bytes: u64::MAX, offset: 0, bytes: &[] }
+    }
+
     pub(super) fn parse(datagram: &'a [u8]) -> Result<Self, MessageError> {
         let what = "snapshot chunk";
         let (header, bytes) = split::<Header>(what, datagram)?;

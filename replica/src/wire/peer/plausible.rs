@@ -117,7 +117,8 @@ impl PeerMessage {
             Self::NewState { view, ordered_in, first, last, .. } => {
                 views(view) && views(ordered_in) && first <= last && ops(last)
             }
-            Self::GetSnapshot { op, .. } | Self::AskFingerprint { op } => ops(op),
+            Self::GetSnapshot { op, .. } | Self::AskFingerprint { op } | Self::CheckState { op } => ops(op),
+            Self::StateReport(report) => ops(&report.op),
             Self::Fingerprint { op, oldest, .. } => ops(op) && oldest <= op,
             Self::SnapshotChunk { view, op, .. } => views(view) && ops(op),
         }

@@ -26,6 +26,8 @@ impl PeerMessage {
             | Self::GetState { .. }
             | Self::GetSnapshot { .. }
             | Self::AskFingerprint { .. }
+            | Self::CheckState { .. }
+            | Self::StateReport(_)
             | Self::Info(_)
             | Self::Identity(_)
             | Self::Host { .. }

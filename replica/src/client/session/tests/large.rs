@@ -109,7 +109,7 @@ fn nothing_is_in_doubt_before_the_last_part_was_sent() {
     };
     assert!(try_again(fate(|_, _, _, _| {})));
     assert!(!try_again(fate(end)));
-    assert!(try_again(fate(|group, session, command, now| {
+    assert!(!try_again(fate(|group, session, command, now| {
         end(group, session, command, now);
         turned_down(group, session, now);
     })));

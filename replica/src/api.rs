@@ -1,0 +1,177 @@
+//! The types of a service's requests and responses, and their encoding.
+
+use std::io;
+
+use rmp::Marker;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::app::App;
+use crate::machine::{RestoreError, Verb, guarded};
+use crate::packed::{self, ignored_fields, is_shallow, pack_into, skip_value, unpack_slice};
+
+/// The requests and responses of a service, which is all that a [`Client`](crate::Client) needs. Implement it for a
+/// [`DiskApp`](crate::DiskApp). Every [`App`] has it already, and the same rules for upgrades apply.
+pub trait Api: 'static {
+    /// A request that changes the state.
+    type Command: Serialize + DeserializeOwned;
+    /// A read-only request.
+    type Query: Serialize + DeserializeOwned;
+    /// The response to a command or query.
+    type Response: Serialize + DeserializeOwned;
+
+    /// The layout version of commands.
+    const COMMAND_VERSION: u32 = 0;
+
+    /// The format of the values in the log and on the wire. Never change it.
+    const ENCODING: Encoding = Encoding::MessagePack;
+
+    /// Decodes a command of another version, like [`App::upgrade_command`]. With [`Encoding::Json`], it gets every command that does
+    /// not decode, as version 0.
+    ///
+    /// # Errors
+    ///
+    /// After an error, a leader rejects the command, and a member that must apply it stops.
+    fn convert_command(_from: u32, old: &[u8]) -> Result<Self::Command, RestoreError> {
+        decode::<Self, _>(old)
+    }
+}
+
+/// The format of requests and responses.
+#[derive(Copy, Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Encoding {
+    /// MessagePack with field names. A command starts with its version.
+    MessagePack,
+    /// Plain JSON without a version, so that a byte-level service that used JSON keeps its logs and clients.
+    Json,
+}
+
+impl<A: App> Api for A {
+    type Command = <A as App>::Command;
+    type Query = <A as App>::Query;
+    type Response = A::Answer;
+    const COMMAND_VERSION: u32 = A::VERSION;
+
+    fn convert_command(from: u32, old: &[u8]) -> Result<<A as App>::Command, RestoreError> {
+        A::upgrade_command(from, old)
+    }
+}
+
+#[inline]
+pub(crate) fn encode<A: Api>(value: &impl Serialize, out: &mut Vec<u8>) -> io::Result<()> {
+    match A::ENCODING {
+        Encoding::MessagePack => pack_into(value, out),
+        Encoding::Json => Ok(serde_json::to_writer(out, value)?),
+    }
+}
+
+/// Refuses unknown fields.
+#[inline]
+pub(crate) fn decode<A: Api + ?Sized, T: DeserializeOwned>(bytes: &[u8]) -> Result<T, RestoreError> {
+    if A::ENCODING == Encoding::MessagePack {
+        return unpack_slice(bytes);
+    }
+    let mut json = serde_json::Deserializer::from_slice(bytes);
+    let value = packed::decode(&mut json)?;
+    json.end().map_err(io::Error::from)?;
+    Ok(value)
+}
+
+/// A response that cannot be encoded is empty.
+#[inline]
+pub(crate) fn encode_response<A: Api>(response: &A::Response, out: &mut Vec<u8>) {
+    if encode::<A>(response, out).is_err() {
+        out.clear();
+    }
+}
+
+/// The command has taken effect, so a panic here must not stop every member.
+#[inline]
+pub(crate) fn encode_write_response<A: Api>(response: A::Response, out: &mut Vec<u8>) {
+    if guarded(|| encode_response::<A>(&{ response }, out)).is_err() {
+        out.clear();
+    }
+}
+
+/// Ignores unknown fields, because the member may run a later version than its client.
+pub(crate) fn decode_response<A: Api>(bytes: &[u8]) -> io::Result<A::Response> {
+    match A::ENCODING {
+        Encoding::MessagePack => rmp_serde::from_slice(bytes).map_err(io::Error::other),
+        Encoding::Json => Ok(serde_json::from_slice(bytes)?),
+    }
+}
+
+/// Accepts a request that decodes. An empty command opens a session.
+#[inline]
+pub(crate) fn check<A: Api>(request: &[u8], asked: Verb) -> Option<Verb> {
+    // The JSON parser limits the depth itself.
+    let readable = (A::ENCODING == Encoding::Json || is_shallow(request))
+        && match asked {
+            Verb::Read => decode::<A, A::Query>(request).is_ok(),
+            Verb::Write => request.is_empty() || decode_strictly::<A>(request).is_ok(),
+        };
+    readable.then_some(asked)
+}
+
+pub(crate) fn encode_command<A: Api>(command: &A::Command) -> io::Result<Vec<u8>> {
+    if A::ENCODING == Encoding::Json {
+        return Ok(serde_json::to_vec(command)?);
+    }
+    let mut bytes = Vec::with_capacity(64);
+    // The signed encoding asks for the check in `decode_strictly`. Earlier releases read it as the same number.
+    match i8::try_from(A::COMMAND_VERSION) {
+        Ok(version) => rmp::encode::write_i8(&mut bytes, version)?,
+        Err(_) => rmp::encode::write_i64(&mut bytes, A::COMMAND_VERSION.into())?,
+    }
+    pack_into(command, &mut bytes)?;
+    Ok(bytes)
+}
+
+pub(crate) fn decode_command<A: Api>(bytes: &[u8]) -> Result<A::Command, RestoreError> {
+    let (version, payload) = split_version(bytes)?;
+    decode_payload::<A>(version, payload)
+}
+
+/// Also refuses the unknown fields that [`packed::unpack`] cannot see.
+///
+/// Two kinds of commands are exempt. Those that an earlier release of this library encoded must replay as they were applied.
+/// Those of an earlier [`App::VERSION`] may have fields that the application has dropped on purpose.
+#[inline]
+pub(crate) fn decode_strictly<A: Api>(bytes: &[u8]) -> Result<A::Command, RestoreError> {
+    if A::ENCODING == Encoding::Json {
+        return decode::<A, _>(bytes).or_else(|_| A::convert_command(0, bytes));
+    }
+    let (version, payload) = split_version(bytes)?;
+    let decode = |payload: &[u8]| decode_payload::<A>(version, payload);
+    let command = decode(payload)?;
+    if version >= A::COMMAND_VERSION && matches!(Marker::from_u8(bytes[0]), Marker::I8 | Marker::I64) {
+        ignored_fields::check(payload, &command, decode)?;
+    }
+    Ok(command)
+}
+
+#[inline]
+pub(crate) fn decode_payload<A: Api>(version: u32, bytes: &[u8]) -> Result<A::Command, RestoreError> {
+    if version != A::COMMAND_VERSION {
+        return A::convert_command(version, bytes);
+    }
+    let command = unpack_slice(bytes)?;
+    if skip_value(bytes).is_some_and(<[u8]>::is_empty) {
+        Ok(command)
+    } else {
+        Err(RestoreError::Unreadable("trailing bytes after the value".into()))
+    }
+}
+
+#[inline(always)]
+pub(crate) fn split_version(mut command: &[u8]) -> Result<(u32, &[u8]), RestoreError> {
+    if let [marker, version @ ..=127, payload @ ..] = command
+        && *marker == Marker::I8.to_u8()
+    {
+        return Ok(((*version).into(), payload));
+    }
+    let version =
+        rmp::decode::read_int(&mut command).map_err(|error| RestoreError::Unreadable(error.to_string()))?;
+    Ok((version, command))
+}

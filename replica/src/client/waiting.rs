@@ -1,0 +1,37 @@
+//! The requests that wait until fewer are in flight, in the order in which their callers began to wait.
+
+use std::collections::VecDeque;
+use std::time::Instant;
+
+use super::queue::Request;
+
+#[derive(Debug, Default)]
+pub(super) struct Waiting {
+    requests: VecDeque<Request>,
+    /// The length at which abandoned requests are next removed.
+    prune_at: usize,
+}
+
+impl Waiting {
+    pub fn push(&mut self, mut request: Request, now: Instant) {
+        if self.requests.len() >= self.prune_at {
+            self.requests.retain(|request| !request.is_abandoned());
+            self.prune_at = 2 * self.requests.len();
+        }
+        // Two threads supply `now`, so it can be earlier than the last time.
+        let latest = self.requests.back().and_then(|last| last.queued_at).max(Some(now));
+        request.queued_at = request.queued_at.or(latest);
+        let index = self.requests.partition_point(|other| other.queued_at <= request.queued_at);
+        self.requests.insert(index, request);
+    }
+
+    /// Since when the first one has waited.
+    pub fn since(&self) -> Option<Instant> {
+        self.requests.front()?.queued_at
+    }
+
+    pub fn pop(&mut self) -> Option<Request> {
+        self.prune_at = self.prune_at.min(2 * self.requests.len());
+        self.requests.pop_front()
+    }
+}

@@ -1,0 +1,57 @@
+//! Moves work away from a member whose state machine hangs or fails locally, as with a broken disk.
+//!
+//! The member keeps running, because a request can make every member fail in turn. For a while it reports a long backlog, so it leads
+//! only if no healthy voter can.
+
+use electrode::types::OpNumber;
+
+use crate::core::executor::{Read, ReadKind};
+use crate::core::{Departure, Replica};
+use crate::machine::StateMachine;
+use crate::wire::message::{ClientReply, ReplyStatus};
+
+/// How much of an error a client gets. This keeps the reply within three times the size of any request.
+const CAUSE_BYTES_MAX: usize = 160;
+
+impl<M: StateMachine> Replica<M> {
+    /// Takes the description of the latest failure, for the operator.
+    #[inline]
+    pub(crate) fn take_failure(&mut self) -> Option<String> {
+        self.ctx.failure.take()
+    }
+
+    pub(crate) fn on_read_failed(&mut self, cause: &str) {
+        self.ctx.failure = Some(format!("a read failed: {cause}. This replica leads only if no other can"));
+        self.backlog.on_fault(&mut self.ctx, &self.state, &self.peers);
+        self.step_aside();
+    }
+
+    pub(super) fn deliver_failed_read(&mut self, read: &Read, cause: &str) {
+        self.deferred.discard(read.caller);
+        self.on_read_failed(cause);
+        if read.kind != ReadKind::Leader || !self.state.is_leader() {
+            return self.route(read.caller, &read.query, None, false);
+        }
+        let result =
+            [ClientReply::READ_FAILED, &cause.as_bytes()[..cause.len().min(CAUSE_BYTES_MAX)]].concat();
+        read.caller.reply(&mut self.ctx, &self.state, ReplyStatus::BadRequest, &result);
+    }
+
+    /// A snapshot for a member or a backup has failed, or the driver has given up on the `stalled` one.
+    pub(crate) fn on_donation_failed(&mut self, now: u64, stalled: Option<OpNumber>) {
+        self.on_snapshot_failed(now);
+        self.donor.abandon(stalled);
+        self.backlog.on_fault(&mut self.ctx, &self.state, &self.peers);
+        self.step_aside();
+    }
+
+    /// A leader hands over, if a healthy voter is ready.
+    pub(super) fn step_aside(&mut self) {
+        if let Some(view) = self.successor_view(None)
+            && !self.peers[self.state.leader_of(view)].is_backlogged(&self.ctx)
+        {
+            self.ctx.counters.steps_down += 1;
+            self.leave_for(view, Departure::Handover);
+        }
+    }
+}

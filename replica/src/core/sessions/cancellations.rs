@@ -1,0 +1,52 @@
+//! The cancellations that a leader has in its log or pipeline, and has not applied yet (W3).
+
+use std::collections::BTreeMap;
+
+use super::Caller;
+use crate::core::context::Context;
+use crate::core::plant::Plant;
+use crate::core::state::State;
+use crate::wire::batch;
+use crate::wire::cancellation::Cancellation;
+use crate::wire::message::ReplyStatus;
+
+/// The client that waits for each, by session and request.
+#[derive(Debug, Default)]
+pub struct Cancellations(BTreeMap<(u64, u64), Option<Caller>>);
+
+impl Cancellations {
+    /// A new leader admits writes before it has applied the log that it inherited.
+    pub fn inherited(ctx: &Context, state: &State) -> Self {
+        if !state.is_leader() || ctx.planted(Plant::W5) {
+            return Self::default();
+        }
+        let batches = state.log().entries_from(state.applied().next());
+        let entries =
+            batches.filter_map(|batch| batch::open(&batch.payload).ok()).flat_map(|(_, entries)| entries);
+        let found = entries.filter_map(|entry| Cancellation::parse(&entry.ok()?));
+        Self(found.map(|it| ((it.client, it.request), None)).collect())
+    }
+
+    pub fn insert(&mut self, caller: Caller) {
+        self.0.insert(caller.id(), Some(caller));
+    }
+
+    /// Returns whether the write is being cancelled. Its client then gets the confirmation.
+    #[inline]
+    pub fn wait(&mut self, caller: Caller) -> bool {
+        self.0.get_mut(&caller.id()).map(|waiting| *waiting = Some(caller)).is_some()
+    }
+
+    pub(crate) fn complete(&mut self, ctx: &mut Context, state: &State, applied: Cancellation) {
+        if let Some(Some(caller)) = self.0.remove(&(applied.client, applied.request)) {
+            confirm(ctx, state, caller, applied);
+        }
+    }
+}
+
+pub(super) fn confirm(ctx: &mut Context, state: &State, caller: Caller, applied: Cancellation) {
+    let status = if applied.is_evicted { ReplyStatus::SessionUnknown } else { ReplyStatus::BadRequest };
+    // The metrics have counted the refusal already.
+    let reply = caller.response(state, status, Cancellation::CONFIRMED);
+    ctx.send_datagram(caller.address, reply.encoded_bytes(), |out| reply.encode(out));
+}

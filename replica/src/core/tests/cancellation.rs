@@ -1,0 +1,102 @@
+//! A refusal is final once its write is cancelled (W3).
+
+use std::time::Instant;
+
+use electrode::abi::HEADER_BYTES;
+
+use super::network::Network;
+use super::view_change::{vote, votes};
+use super::*;
+use crate::Verb;
+use crate::client::session::{Group, RequestError, Session, Step};
+use crate::core::plant::{Plant, Plants};
+use crate::wire::cancellation::Cancellation;
+
+/// A session whose first write has met a full state, which has room again.
+struct Refused {
+    network: Network,
+    group: Group,
+    session: Session,
+}
+
+impl Refused {
+    fn new() -> Self {
+        let group = Group::new(&crate::ClusterConfig::new(1, (1..=3).map(address).collect()));
+        let mut this = Self { network: Network::new(3, 0), group, session: Session::with_id(7, 0) };
+        this.network.run(1000);
+        this.network.leader().set_state_bytes_max(1);
+        this.session.begin_as(&this.group, Verb::Write, &set("v"), Instant::now());
+        assert_eq!(this.exchange(), Step::Send);
+        this.network.leader().set_state_bytes_max(u64::MAX);
+        this
+    }
+
+    fn exchange(&mut self) -> Step {
+        let Self { network, group, session } = self;
+        network.history.clear();
+        match Packet::parse(&session.packets().next().unwrap()[HEADER_BYTES..]).unwrap() {
+            Packet::Request(request) => network.leader().on_request(0, address(7), request),
+            Packet::Part(part) => network.leader().on_part(0, address(7), part),
+            other => panic!("{other:?}"),
+        }
+        network.run(20);
+        let reply = network.history.iter().find_map(|(_, action)| match action {
+            Action::Reply { bytes, .. } => Packet::parse(bytes).ok(),
+            _ => None,
+        });
+        session.on_packet(group, &reply.unwrap(), Instant::now())
+    }
+
+    /// Delivers a late copy, and returns whether the write is applied.
+    fn duplicate(&mut self) -> bool {
+        ask(self.network.leader(), 0, 7, 1, &set("v"));
+        self.network.run(20);
+        self.network.leader().service().keys() > 0
+    }
+}
+
+#[test]
+fn a_refused_write_stays_refused_through_snapshots_and_view_changes() {
+    let mut refused = Refused::new();
+    assert_eq!(refused.exchange(), Step::Failed(RequestError::Full));
+    for member in 0..3 {
+        assert!(!refused.duplicate());
+        refused.network.restart(member);
+        refused.network.run(3000);
+    }
+    assert!(!refused.duplicate());
+    refused.session.begin_as(&refused.group, Verb::Write, &set("w"), Instant::now());
+    assert_eq!((refused.exchange(), refused.session.id()), (Step::Done, 7), "its session goes on");
+}
+
+#[test]
+fn a_duplicate_that_precedes_the_cancellation_makes_the_write_succeed() {
+    let mut refused = Refused::new();
+    assert!(refused.duplicate());
+    assert_eq!(refused.exchange(), Step::Done);
+}
+
+#[test]
+fn without_a_confirmation_the_outcome_is_unknown() {
+    let Refused { group, mut session, .. } = Refused::new();
+    assert!(matches!(
+        session.on_time(&group, session.deadline(&group)),
+        Step::Failed(RequestError::Unknown { .. })
+    ));
+}
+
+#[test]
+fn a_new_leader_respects_the_cancellations_that_it_has_not_applied() {
+    for (plants, accepted) in [(Plants::NONE, 0), (Plant::W5.into(), 1)] {
+        let (mut replica, mut bytes) = (follower(1, 3), payload(&[]).to_vec());
+        replica.ctx.config.plants = plants;
+        Cancellation::entry(&Cancellation { client: 7, request: 1, is_evicted: false }.encode())
+            .encode(&mut bytes);
+        replica.on_logged(0, View(0), op(1), op(1), op(0), &bytes);
+        from(&mut replica, 0, 2, left(1));
+        replica.on_frozen(0, 0);
+        from(&mut replica, 0, 2, votes(1, vote(0, 0, 0)));
+        ask(&mut replica, 0, 7, 1, &set("v"));
+        assert_eq!(replica.status().counters.requests_accepted, accepted);
+    }
+}

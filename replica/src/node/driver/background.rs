@@ -1,0 +1,211 @@
+//! Supervises the application code that other threads run: encoding, verifying, hashing and dropping images of the state.
+//!
+//! Each image is wrapped, so that the driver sees its progress, can cancel it at its next read or write, and knows when it is gone.
+
+use std::io::{self, Read, Write};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use electrode::types::OpNumber;
+
+use super::Driver;
+use crate::core::{About, PinnedState, hang_timeout_ns};
+use crate::machine::{Image, StateMachine, guarded};
+use crate::platform::lower_thread_priority;
+use crate::wire::peer::StateReport;
+
+/// A donor gives up after this many hang timeouts without progress. The limit then grows, so a slow snapshot succeeds in the end.
+const DONATION_TIMEOUTS: u64 = 10;
+const TIMEOUT_GROWTH: u64 = 4;
+
+#[derive(Default)]
+struct Progress {
+    /// Grows whenever application code starts or stops running. It is odd while that runs.
+    steps: AtomicU64,
+    is_cancelled: AtomicBool,
+}
+
+impl Progress {
+    fn during<T>(&self, is_application: bool, run: impl FnOnce() -> T) -> T {
+        let step =
+            |is_odd: bool| self.steps.store((self.steps.load(Relaxed) | 1) + 1 + u64::from(is_odd), Relaxed);
+        step(is_application);
+        let result = run();
+        step(!is_application);
+        result
+    }
+
+    fn transfer<T>(&self, run: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+        if self.is_cancelled.load(Relaxed) {
+            Err(io::Error::other("the node cancelled it"))
+        } else {
+            self.during(false, run)
+        }
+    }
+}
+
+struct Stream<'a, T>(T, &'a Progress);
+
+impl<T: Write> Write for Stream<'_, T> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.1.transfer(|| self.0.write(bytes))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
+}
+
+impl<T: Read> Read for Stream<'_, T> {
+    fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
+        self.1.transfer(|| self.0.read(bytes))
+    }
+}
+
+/// A closure of the application. It is dropped before its progress is.
+struct Supervised<F>(Option<F>, Arc<Progress>);
+
+impl<F> Supervised<F> {
+    fn call<T>(&self, call: impl FnOnce(&F, &Progress) -> T) -> T {
+        self.1.during(true, || call(self.0.as_ref().expect("only `drop` takes it"), &self.1))
+    }
+}
+
+impl<F> Drop for Supervised<F> {
+    fn drop(&mut self) {
+        // The panic hook reports a panic. It must not escape, because this thread may be unwinding already.
+        let _ = self.1.during(true, || guarded(|| drop(self.0.take())));
+    }
+}
+
+struct Entry {
+    progress: Arc<Progress>,
+    /// The op of a snapshot that a member or a backup waits for.
+    donation: Option<OpNumber>,
+    /// The steps at the last check, when that was, and for how many checks they have not changed.
+    steps: u64,
+    checked_at: u64,
+    stalls: u64,
+}
+
+impl Entry {
+    fn is_in_use(&mut self) -> bool {
+        Arc::get_mut(&mut self.progress).is_none()
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Background {
+    images: Vec<Entry>,
+    abandoned_donations: u32,
+    hashing: Option<JoinHandle<(Result<StateReport, String>, Duration)>>,
+}
+
+impl Background {
+    pub fn supervise(&mut self, image: &mut Image, donation: Option<OpNumber>) {
+        let progress = Arc::<Progress>::default();
+        let write = Supervised(Some(Arc::clone(&image.write)), Arc::clone(&progress));
+        image.write = Arc::new(move |out| write.call(|write, progress| write(&mut Stream(out, progress))));
+        if let verifier @ Some(_) = image.verifier.take() {
+            let verify = Supervised(verifier, Arc::clone(&progress));
+            image.verifier = Some(Arc::new(move |version, bytes| {
+                verify.call(|verify, progress| verify(version, &mut Stream(bytes, progress)))
+            }));
+        }
+        self.images.push(Entry { progress, donation, steps: 0, checked_at: 0, stalls: 0 });
+    }
+}
+
+impl<M: StateMachine> Driver<M> {
+    #[inline]
+    pub(super) fn poll_background(&mut self, now: u64) {
+        if let Some(failure) = self.replica.take_failure() {
+            self.warn(&failure);
+        }
+        if let Some(thread) = self.background.hashing.take_if(|thread| thread.is_finished()) {
+            let (report, time) = thread.join().expect("it catches panics");
+            self.finish_hashing(now, report, time);
+        }
+        if self.background.hashing.is_none()
+            && let Some(pinned) = self.replica.take_pinned_state()
+        {
+            self.start_hashing(now, pinned);
+        }
+        if !self.background.images.is_empty() {
+            self.check_progress(now);
+        }
+    }
+
+    #[cold]
+    fn start_hashing(&mut self, now: u64, PinnedState { op, history, mut digest, .. }: PinnedState) {
+        self.background.supervise(&mut digest.0, None);
+        let hash = move || {
+            lower_thread_priority();
+            let (start, version) = (Instant::now(), digest.0.version);
+            let digest =
+                guarded(|| digest.compute()).and_then(|result| result.map_err(|error| error.to_string()));
+            (
+                digest.map(|digest| StateReport { op, version, digest, history, has_alarm: false }),
+                start.elapsed(),
+            )
+        };
+        match thread::Builder::new()
+            .name("state-digest".into())
+            .stack_size(crate::machine::STACK_BYTES)
+            .spawn(hash)
+        {
+            Ok(thread) => self.background.hashing = Some(thread),
+            Err(error) => self.finish_hashing(now, Err(error.to_string()), Duration::ZERO),
+        }
+    }
+
+    #[cold]
+    fn finish_hashing(&mut self, now: u64, report: Result<StateReport, String>, time: Duration) {
+        let report =
+            report.inspect_err(|cause| self.warn(&format!("cannot check the state for divergence: {cause}")));
+        self.replica.on_state_hashed(now, report.ok(), time.as_nanos() as u64);
+    }
+
+    fn check_progress(&mut self, now: u64) {
+        let (Background { images, abandoned_donations, .. }, timeout) =
+            (&mut self.background, hang_timeout_ns(self.replica.config()));
+        images.retain_mut(Entry::is_in_use);
+        for entry in images.iter_mut().filter(|entry| now.saturating_sub(entry.checked_at) >= timeout) {
+            let steps = entry.progress.steps.load(Relaxed);
+            let is_stalled = steps == entry.steps && steps % 2 == 1;
+            (entry.steps, entry.checked_at, entry.stalls) =
+                (steps, now, if is_stalled { entry.stalls + 1 } else { 0 });
+            if is_stalled {
+                let text = format!(
+                    "a snapshot or digest has made no progress in the application for over {} ms",
+                    timeout / 1_000_000
+                );
+                self.inbox.events.warn(About::default(), &text);
+            }
+            let stalls_max =
+                TIMEOUT_GROWTH.saturating_pow(*abandoned_donations).saturating_mul(DONATION_TIMEOUTS);
+            if let stalled @ Some(_) = entry.donation.take_if(|_| entry.stalls >= stalls_max) {
+                entry.progress.is_cancelled.store(true, Relaxed);
+                *abandoned_donations += 1;
+                self.inbox.events.warn(
+                    About::default(),
+                    "gave up a snapshot that hangs, so that another member sends one",
+                );
+                self.replica.on_donation_failed(now, stalled);
+            }
+        }
+    }
+
+    /// Drops the driver and then `rest`, and waits until no thread holds an image any more. Fails if the application panics.
+    pub(crate) fn release(mut self, rest: impl Sized) -> Result<(), String> {
+        let mut images = std::mem::take(&mut self.background.images);
+        images.iter().for_each(|entry| entry.progress.is_cancelled.store(true, Relaxed));
+        let dropped = guarded(|| drop(self)).and(guarded(|| drop(rest)));
+        while images.iter_mut().any(Entry::is_in_use) {
+            thread::sleep(Duration::from_millis(1));
+        }
+        dropped
+    }
+}

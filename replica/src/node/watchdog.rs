@@ -1,0 +1,133 @@
+//! Keeps a node's promises to its callers while its event loop is blocked, by application code or by a disk.
+//!
+//! The standby thread runs the watchdog. It fires the timeouts of calls, tells the operator, and lets a stop end.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
+use std::task::{Poll, ready};
+use std::time::{Duration, Instant};
+
+use tokio::sync::oneshot;
+
+use super::driver::local::Local;
+use super::driver::{Notice, Operator};
+use super::status::Stopped;
+use crate::client::calls::Calls;
+use crate::client::handout::hand_out;
+use crate::client::queue::{Queue, lock};
+use crate::client::{Call, Reason};
+
+/// An idle event loop still runs twice in this time.
+const BLOCKED_AFTER: Duration = Duration::from_millis(200);
+/// A stop leaves blocked threads behind after this many hang timeouts.
+pub(super) const STOP_TIMEOUTS: u32 = 10;
+
+/// What the handles of a node share with its watchdog.
+#[derive(Debug)]
+pub(super) struct Timers {
+    timeout: Duration,
+    /// When each local read began. Dropping its sender fires its timeout.
+    reads: Mutex<Vec<(Instant, oneshot::Sender<()>)>>,
+    pub is_stopping: AtomicBool,
+}
+
+impl Timers {
+    pub fn new(timeout: Duration) -> Self {
+        Self { timeout, reads: Mutex::default(), is_stopping: false.into() }
+    }
+
+    /// Gives a call the node's timeout, unless it `is_exempt` by then.
+    pub fn limit<T: 'static>(
+        self: Arc<Self>,
+        mut call: Call<T, Reason>,
+        is_exempt: impl Fn() -> bool + Send + 'static,
+    ) -> Call<T, Reason> {
+        let mut timer = None;
+        Call::new(poll_fn(move |context| {
+            let result = Pin::new(&mut call).poll(context);
+            if result.is_ready() || is_exempt() {
+                return result;
+            }
+            let timer = timer.get_or_insert_with(|| {
+                let (sender, timer) = oneshot::channel();
+                lock(&self.reads).push((Instant::now(), sender));
+                timer
+            });
+            let _ = ready!(Pin::new(timer).poll(context));
+            Poll::Ready(Err(Reason::TimedOut { waited_ms: self.timeout.as_millis() as u64 }))
+        }))
+    }
+}
+
+pub(super) struct Watchdog {
+    replica: u8,
+    timers: Arc<Timers>,
+    queue: Arc<Queue>,
+    calls: Arc<Mutex<Calls>>,
+    notices: Option<Box<Operator>>,
+    polls: Arc<AtomicU64>,
+    /// The last count of polls, and when it was first seen.
+    seen: (u64, Instant),
+    has_warned: bool,
+}
+
+impl Watchdog {
+    pub fn new(replica: u8, local: &Local, timers: Arc<Timers>, notices: Option<Box<Operator>>) -> Self {
+        let (queue, polls) = (Arc::clone(&local.consumer.queue), Arc::clone(&local.polls));
+        let calls = local.calls.clone().expect("a node has sessions");
+        Self { replica, timers, queue, calls, notices, polls, seen: (0, Instant::now()), has_warned: false }
+    }
+
+    /// Returns whether to stop without the event loop.
+    pub fn check(&mut self, hang_timeout: Duration) -> bool {
+        let blocked = self.fire_timeouts();
+        if blocked >= hang_timeout.max(BLOCKED_AFTER) && !std::mem::replace(&mut self.has_warned, true) {
+            self.warn(&format!(
+                "the event loop has been blocked for {} ms, by the disk or by application code that runs within the protocol, \
+                 such as decoding a request. The other members go on without this one",
+                blocked.as_millis()
+            ));
+        }
+        blocked >= hang_timeout * STOP_TIMEOUTS && self.timers.is_stopping.load(Relaxed)
+    }
+
+    /// Returns for how long the event loop has not run.
+    pub fn fire_timeouts(&mut self) -> Duration {
+        let (now, polls) = (Instant::now(), self.polls.load(Relaxed));
+        let is_over = |(start, timer): &mut (Instant, oneshot::Sender<()>)| {
+            timer.is_closed() || now - *start >= self.timers.timeout
+        };
+        let fired: Vec<_> = lock(&self.timers.reads).extract_if(.., is_over).collect();
+        drop(fired);
+        if polls != self.seen.0 {
+            (self.seen, self.has_warned) = ((polls, now), false);
+        } else if now - self.seen.1 >= BLOCKED_AFTER {
+            let (mut calls, mut answered) = (lock(&self.calls), Vec::new());
+            calls.expire(self.queue.steal(), now);
+            calls.swap_answered(&mut answered);
+            drop(calls);
+            self.queue.notify();
+            hand_out(&mut answered);
+        }
+        now - self.seen.1
+    }
+
+    pub fn warn(&mut self, text: &str) {
+        tracing::warn!(replica = self.replica, "{text}");
+        self.notices.iter_mut().for_each(|notify| notify(Notice::Warning(text)));
+    }
+
+    pub fn report_stop(&mut self, cause: &Stopped) {
+        let text = format!("this node has stopped: {cause}");
+        tracing::error!(name: "stopped", replica = self.replica, "{text}");
+        self.notices.iter_mut().for_each(|notify| notify(Notice::Warning(&text)));
+    }
+
+    /// Fails all current and future calls.
+    pub fn close(&self, reason: &str) {
+        self.queue.close(reason);
+        lock(&self.calls).stop(reason);
+    }
+}

@@ -1,0 +1,149 @@
+//! State machines on disk with typed requests.
+
+use std::any::Any;
+use std::io::Read;
+use std::path::Path;
+
+use super::{Batch, DiskStateMachine, MachineError};
+use crate::api::{self, Api};
+use crate::machine::{ANSWER_BYTES_MAX, At, Image, Verb};
+use crate::state_digest::StateDigest;
+
+/// A state machine with typed requests that keeps its state in files, such as an embedded database. Its [`Api`] names the types.
+/// Start it with [`Node::on_disk`](crate::Node::on_disk), and call it through a [`Node`](crate::Node) or a [`Client`](crate::Client).
+///
+/// The rules of [`DiskStateMachine`] apply. **Return `Err` only for a fault of this member**, such as an I/O error, and put whatever
+/// the request causes into the response. The repository's `examples/sqlite` is a complete service.
+pub trait DiskApp: Api + Send + Sized {
+    /// The name that data directories and backups record. Never change it.
+    const NAME: &'static str;
+
+    /// See [`App::ANSWER_BYTES_MAX`](crate::App::ANSWER_BYTES_MAX).
+    const RESPONSE_BYTES_MAX: usize = ANSWER_BYTES_MAX;
+
+    /// Applies a command within the current batch. An error stops the member.
+    fn apply(&mut self, command: Self::Command, at: At) -> Result<Self::Response, MachineError>;
+
+    /// Runs a query between batches. After an error the member is [failing](crate::Health::Failing), and a leader hands the query and
+    /// its leadership to a healthy voter. If there is none, the caller gets [`Reason::ReadFailed`](crate::Reason::ReadFailed).
+    fn read(&self, query: Self::Query) -> Result<Self::Response, MachineError>;
+
+    /// See [`DiskStateMachine::commit`].
+    fn commit(&mut self, batch: Batch<'_>) -> Result<(), MachineError>;
+
+    /// See [`DiskStateMachine::records`].
+    fn records(&mut self) -> Result<Vec<(u64, Vec<u8>)>, MachineError>;
+
+    /// See [`DiskStateMachine::sync`].
+    fn sync(&mut self) -> Result<(), MachineError>;
+
+    /// See [`DiskStateMachine::snapshot`].
+    fn snapshot(&self) -> Result<Image, MachineError>;
+
+    /// See [`DiskStateMachine::restore`].
+    fn restore(dir: &Path, version: u32, snapshot: &mut dyn Read) -> Result<(), MachineError>;
+
+    /// Pins the committed state for the background divergence check, or returns `None` to turn that off. An error fails only this
+    /// check. If equal states have equal snapshots, return `Ok(Some(StateDigest::of_snapshot(self.snapshot()?)))`.
+    fn state_digest(&self) -> Result<Option<StateDigest>, MachineError>;
+
+    /// See [`DiskStateMachine::next_timer_ms`].
+    fn next_timer_ms(&self) -> Option<u64> {
+        None
+    }
+
+    /// See [`DiskStateMachine::on_timer`].
+    fn on_timer(&mut self, _at: At) -> Result<(), MachineError> {
+        Ok(())
+    }
+}
+
+/// Adapts a [`DiskApp`] to [`DiskStateMachine`], for [`OnDisk::temporary`](crate::OnDisk::temporary).
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct TypedDisk<A>(A);
+
+impl<A: DiskApp> TypedDisk<A> {
+    /// Wraps an open machine.
+    pub fn new(app: A) -> Self {
+        Self(app)
+    }
+
+    /// Encodes a command, for the byte-level interfaces.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the command cannot be serialised.
+    pub fn encode_command(command: &A::Command) -> std::io::Result<Vec<u8>> {
+        api::encode_command::<A>(command)
+    }
+}
+
+impl<A: DiskApp> DiskStateMachine for TypedDisk<A> {
+    fn name() -> &'static str {
+        A::NAME
+    }
+
+    fn apply(&mut self, command: &[u8], at: At, response: &mut Vec<u8>) -> Result<(), MachineError> {
+        if !command.is_empty() {
+            api::encode_write_response::<A>(self.0.apply(api::decode_strictly::<A>(command)?, at)?, response);
+        }
+        Ok(())
+    }
+
+    fn read(&self, query: &[u8], response: &mut Vec<u8>) {
+        // An empty response stands for the error.
+        let _ = self.try_read(query, response);
+    }
+
+    fn try_read(&self, query: &[u8], response: &mut Vec<u8>) -> Result<(), MachineError> {
+        if let Ok(query) = api::decode::<A, _>(query) {
+            api::encode_response::<A>(&self.0.read(query)?, response);
+        }
+        Ok(())
+    }
+
+    fn commit(&mut self, batch: Batch<'_>) -> Result<(), MachineError> {
+        self.0.commit(batch)
+    }
+
+    fn records(&mut self) -> Result<Vec<(u64, Vec<u8>)>, MachineError> {
+        self.0.records()
+    }
+
+    fn sync(&mut self) -> Result<(), MachineError> {
+        self.0.sync()
+    }
+
+    fn snapshot(&self) -> Result<Image, MachineError> {
+        self.0.snapshot()
+    }
+
+    fn restore(dir: &Path, version: u32, snapshot: &mut dyn Read) -> Result<(), MachineError> {
+        A::restore(dir, version, snapshot)
+    }
+
+    fn state_digest(&self) -> Result<Option<StateDigest>, MachineError> {
+        self.0.state_digest()
+    }
+
+    fn check(&self, request: &[u8], asked: Verb) -> Option<Verb> {
+        api::check::<A>(request, asked)
+    }
+
+    fn response_bytes_max(&self) -> usize {
+        A::RESPONSE_BYTES_MAX
+    }
+
+    fn next_timer_ms(&self) -> Option<u64> {
+        self.0.next_timer_ms()
+    }
+
+    fn on_timer(&mut self, at: At) -> Result<(), MachineError> {
+        self.0.on_timer(at)
+    }
+
+    fn inner(&self) -> Option<&dyn Any> {
+        Some(&self.0)
+    }
+}

@@ -1,0 +1,62 @@
+//! The request and the log entry that cancel a write (W3).
+//!
+//! Both look like fragments that releases without cancellation already handle: their leader refuses the request as too long, and
+//! their replicas skip the entry because it continues no command.
+
+use bytes::{Buf, BufMut};
+
+use super::batch::BatchEntry;
+use super::message::Part;
+
+/// The part and the number of parts in the log entry.
+const PARTS: (u16, u16) = (1, u16::MAX);
+
+/// No copy of this write may enter the log any more.
+#[derive(Copy, Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Cancellation {
+    pub client: u64,
+    pub request: u64,
+    /// The session was evicted, so the leader could not tell whether the write was applied before.
+    pub is_evicted: bool,
+}
+
+impl Cancellation {
+    /// The attempt number of the request. No copy of a write has it.
+    pub const ATTEMPT: u16 = 0x7fff;
+    /// In a `BadRequest`, or in a `SessionUnknown` if the session was evicted: the cancellation is committed.
+    pub const CONFIRMED: &'static [u8] = b"cancelled";
+    const BYTES: usize = 17;
+
+    pub fn request(client: u64, request: u64) -> Part<'static> {
+        Part {
+            client,
+            request,
+            attempt: Self::ATTEMPT,
+            total_bytes: u32::MAX,
+            offset: 0,
+            asks: true,
+            bytes: &[0],
+        }
+    }
+
+    pub fn encode(self) -> [u8; Self::BYTES] {
+        let mut bytes = [0; Self::BYTES];
+        let mut rest = &mut bytes[..];
+        rest.put_u64_le(self.client);
+        rest.put_u64_le(self.request);
+        rest.put_u8(self.is_evicted.into());
+        bytes
+    }
+
+    pub fn entry(encoded: &[u8]) -> BatchEntry<'_> {
+        BatchEntry { client: 0, request: 0, command: encoded, part: PARTS.0, parts: PARTS.1 }
+    }
+
+    #[inline]
+    pub fn parse(entry: &BatchEntry<'_>) -> Option<Self> {
+        let mut bytes = entry.command;
+        (entry.client == 0 && (entry.part, entry.parts) == PARTS && bytes.len() == Self::BYTES).then(|| {
+            Self { client: bytes.get_u64_le(), request: bytes.get_u64_le(), is_evicted: bytes.get_u8() != 0 }
+        })
+    }
+}

@@ -1,0 +1,328 @@
+//! A counter as an `App`, a raw machine and a `DiskApp`. Each of its calls can spring a trap.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use electrode_replica::{
+    Api, App, At, Batch, DiskApp, Halt, Image, MachineError, RestoreError, StateDigest, StateMachine, Typed,
+    Verb, pack, unpack,
+};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+#[derive(Copy, Clone, Debug, PartialEq)]
+pub enum Fault {
+    Panic,
+    Error,
+    Slow(Duration),
+    Hang,
+}
+
+pub struct Trap {
+    call: &'static str,
+    fault: Fault,
+    pub is_armed: AtomicBool,
+    pub has_sprung: AtomicBool,
+    /// The threads that it delays.
+    pub holds: AtomicUsize,
+}
+
+static TRAPS: Mutex<Vec<Arc<Trap>>> = Mutex::new(Vec::new());
+
+/// Connects a machine or a request to a trap, because serde passes no context.
+#[derive(Copy, Clone, Default, Serialize, Deserialize)]
+pub struct Wire(Option<usize>);
+
+impl Wire {
+    pub fn new(call: &'static str, fault: Fault) -> (Self, Arc<Trap>) {
+        let trap =
+            Arc::new(Trap { call, fault, is_armed: false.into(), has_sprung: false.into(), holds: 0.into() });
+        let mut traps = TRAPS.lock().unwrap();
+        traps.push(Arc::clone(&trap));
+        (Self(Some(traps.len() - 1)), trap)
+    }
+
+    /// Panics and errors recur, but only one call is delayed.
+    fn try_call(self, call: &str) -> io::Result<()> {
+        let trap = self.0.map(|index| Arc::clone(&TRAPS.lock().unwrap()[index]));
+        let Some(trap) = trap.filter(|trap| trap.call == call && trap.is_armed.load(SeqCst)) else {
+            return Ok(());
+        };
+        let delays = usize::from(!matches!(trap.fault, Fault::Panic | Fault::Error));
+        trap.holds.fetch_add(delays, SeqCst);
+        match (trap.fault, trap.has_sprung.swap(true, SeqCst)) {
+            (Fault::Panic, _) if !std::thread::panicking() => std::panic::resume_unwind(Box::new("trapped")),
+            (Fault::Error, _) => return Err(io::Error::other("trapped")),
+            (Fault::Slow(time), false) => std::thread::sleep(time),
+            (Fault::Hang, false) => {
+                while trap.is_armed.load(SeqCst) {
+                    std::thread::sleep(Duration::from_millis(20));
+                }
+            }
+            _ => {}
+        }
+        trap.holds.fetch_sub(delays, SeqCst);
+        Ok(())
+    }
+
+    fn call(self, call: &str) {
+        self.try_call(call).expect("this call cannot fail");
+    }
+}
+
+const MESSAGES: [&str; 2] = ["request", "response"];
+
+/// The flag marks a decoded request, so that its caller's own copy drops harmlessly.
+pub struct Message<const KIND: usize>(pub Wire, pub u64, pub bool);
+
+impl<const KIND: usize> Serialize for Message<KIND> {
+    fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
+        self.0.try_call(&format!("{} Serialize", MESSAGES[KIND])).map_err(serde::ser::Error::custom)?;
+        (self.0, self.1).serialize(out)
+    }
+}
+
+impl<'de, const KIND: usize> Deserialize<'de> for Message<KIND> {
+    fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
+        let (wire, number): (Wire, u64) = Deserialize::deserialize(input)?;
+        wire.try_call(&format!("{} Deserialize", MESSAGES[KIND])).map_err(serde::de::Error::custom)?;
+        Ok(Self(wire, number, KIND == 0))
+    }
+}
+
+impl<const KIND: usize> Drop for Message<KIND> {
+    fn drop(&mut self) {
+        if self.2 {
+            self.0.call(&format!("{} Drop", MESSAGES[KIND]));
+        }
+    }
+}
+
+thread_local! {
+    /// The wire of the machine that this thread made last, and restores next.
+    static MADE: Cell<Wire> = Cell::default();
+}
+
+#[derive(Default)]
+pub struct Counter<const CHECKS: bool> {
+    wire: Wire,
+    count: u64,
+    has_timer: bool,
+    is_clone: bool,
+}
+
+impl<const CHECKS: bool> Counter<CHECKS> {
+    pub fn new(wire: Wire) -> Typed<Self> {
+        wire.call("Default");
+        MADE.set(wire);
+        Typed(Self { wire, count: 0, has_timer: false, is_clone: false })
+    }
+}
+
+impl<const CHECKS: bool> Clone for Counter<CHECKS> {
+    fn clone(&self) -> Self {
+        self.wire.call("Clone");
+        Self { is_clone: true, ..*self }
+    }
+}
+
+impl<const CHECKS: bool> Drop for Counter<CHECKS> {
+    fn drop(&mut self) {
+        self.wire.call(if self.is_clone { "clone Drop" } else { "Drop" });
+    }
+}
+
+impl<const CHECKS: bool> Serialize for Counter<CHECKS> {
+    fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
+        self.wire.try_call("Serialize").map_err(serde::ser::Error::custom)?;
+        (self.count, self.has_timer).serialize(out)
+    }
+}
+
+impl<'de, const CHECKS: bool> Deserialize<'de> for Counter<CHECKS> {
+    fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
+        MADE.get().try_call("Deserialize").map_err(serde::de::Error::custom)?;
+        Deserialize::deserialize(input).map(|(count, has_timer)| Self {
+            wire: MADE.get(),
+            count,
+            has_timer,
+            is_clone: false,
+        })
+    }
+}
+
+impl<const CHECKS: bool> App for Counter<CHECKS> {
+    type Command = Message<0>;
+    type Query = Message<0>;
+    type Answer = Message<1>;
+    const CHECKS_STATE: bool = CHECKS;
+
+    fn apply(&mut self, command: Message<0>, _: At) -> Message<1> {
+        self.wire.call("apply");
+        (self.count, self.has_timer) = (self.count + command.1, true);
+        Message(self.wire, self.count, true)
+    }
+
+    fn read(&self, _: Message<0>) -> Message<1> {
+        self.wire.call("read");
+        Message(self.wire, self.count, true)
+    }
+
+    fn next_timer_ms(&self) -> Option<u64> {
+        self.wire.call("next_timer_ms");
+        self.has_timer.then_some(0)
+    }
+
+    fn on_timer(&mut self, _: At) {
+        self.wire.call("on_timer");
+        self.has_timer = false;
+    }
+
+    /// The state is always full, so that the leader calls `grows`.
+    fn state_bytes(&self) -> Option<u64> {
+        self.wire.call("state_bytes");
+        Some(1 << 60)
+    }
+
+    fn grows(command: &Message<0>) -> bool {
+        command.0.call("grows");
+        false
+    }
+}
+
+/// Has the methods that an `App` lacks, and restores within the protocol.
+pub struct Raw(pub Wire, pub Typed<Counter<false>>);
+
+impl StateMachine for Raw {
+    fn apply(&mut self, command: &[u8], at: At, response: &mut Vec<u8>) -> Result<(), Halt> {
+        self.0.try_call("raw apply").map_err(|error| Halt(error.to_string()))?;
+        self.1.apply(command, at, response)
+    }
+
+    fn read(&self, query: &[u8], response: &mut Vec<u8>) {
+        self.1.read(query, response);
+    }
+
+    fn image(&self) -> Image {
+        self.0.call("raw image");
+        self.1.image()
+    }
+
+    fn restore(&mut self, version: u32, image: &mut dyn Read) -> Result<(), RestoreError> {
+        self.0.try_call("raw restore")?;
+        self.1.restore(version, image)
+    }
+
+    fn check(&self, _: &[u8], asked: Verb) -> Option<Verb> {
+        self.0.try_call("raw check").ok().map(|()| asked)
+    }
+
+    fn has_room_for(&self, _: &[u8], _: usize) -> bool {
+        self.0.try_call("raw has_room_for").is_ok()
+    }
+
+    fn ends_ms(&self, _: &[u8]) -> Option<u64> {
+        self.0.call("raw ends_ms");
+        None
+    }
+
+    fn reclaim_ops(&self, _: u64) -> u64 {
+        self.0.call("raw reclaim_ops");
+        0
+    }
+
+    fn advance(&mut self, _: At) {
+        self.0.call("raw advance");
+    }
+}
+
+pub struct Disk {
+    wire: Wire,
+    path: PathBuf,
+    contents: (u64, BTreeMap<u64, Vec<u8>>),
+    padding: u64,
+}
+
+impl Disk {
+    pub fn open(dir: &Path, wire: Wire, padding: u64) -> Result<Self, MachineError> {
+        wire.try_call("disk open")?;
+        std::fs::write(dir.with_file_name("wire"), serde_json::to_vec(&wire)?)?;
+        let path = dir.join("contents");
+        let contents =
+            std::fs::read(&path).map_or(Ok(Default::default()), |bytes| serde_json::from_slice(&bytes))?;
+        Ok(Self { wire, path, contents, padding })
+    }
+}
+
+impl Drop for Disk {
+    fn drop(&mut self) {
+        self.wire.call("disk Drop");
+    }
+}
+
+impl Api for Disk {
+    type Command = Message<0>;
+    type Query = Message<0>;
+    type Response = Message<1>;
+}
+
+impl DiskApp for Disk {
+    const NAME: &str = "trapped";
+
+    fn apply(&mut self, command: Message<0>, _: At) -> Result<Message<1>, MachineError> {
+        self.wire.try_call("disk apply")?;
+        self.contents.0 += command.1;
+        Ok(Message(Wire(None), self.contents.0, false))
+    }
+
+    fn read(&self, query: Message<0>) -> Result<Message<1>, MachineError> {
+        self.wire.try_call("disk read").and(query.0.try_call("disk read everywhere"))?;
+        Ok(Message(Wire(None), self.contents.0, false))
+    }
+
+    fn commit(&mut self, batch: Batch<'_>) -> Result<(), MachineError> {
+        self.wire.try_call("disk commit")?;
+        self.contents.1.insert(batch.op, batch.record.into());
+        Ok(std::fs::write(&self.path, serde_json::to_vec(&self.contents)?)?)
+    }
+
+    fn records(&mut self) -> Result<Vec<(u64, Vec<u8>)>, MachineError> {
+        self.wire.try_call("disk records")?;
+        Ok(Vec::from_iter(self.contents.1.clone()))
+    }
+
+    fn sync(&mut self) -> Result<(), MachineError> {
+        Ok(self.wire.try_call("disk sync")?)
+    }
+
+    fn snapshot(&self) -> Result<Image, MachineError> {
+        let Self { wire, contents: (count, _), padding, .. } = *self;
+        wire.try_call("disk snapshot")?;
+        Ok(Image::new(0, move |out| {
+            wire.try_call("disk image")?;
+            pack(&count, out)?;
+            io::copy(&mut io::repeat(0).take(padding), out).map(drop)
+        }))
+    }
+
+    fn restore(dir: &Path, _: u32, snapshot: &mut dyn Read) -> Result<(), MachineError> {
+        serde_json::from_slice::<Wire>(&std::fs::read(dir.with_file_name("wire"))?)?
+            .try_call("disk restore")?;
+        std::fs::write(dir.join("contents"), format!("[{}, {{}}]", unpack::<u64>(snapshot)?))?;
+        Ok(io::copy(snapshot, &mut io::sink()).map(drop)?)
+    }
+
+    fn state_digest(&self) -> Result<Option<StateDigest>, MachineError> {
+        let Self { wire, contents: (count, _), .. } = *self;
+        wire.try_call("disk state_digest")?;
+        let is_wrong = wire.try_call("disk contents").is_err();
+        Ok(Some(StateDigest::new(0, move |hasher| {
+            wire.try_call("disk scan")?;
+            hasher.add(&(count, is_wrong))
+        })))
+    }
+}

@@ -1,0 +1,392 @@
+//! Every call into application code panics, fails, is slow and hangs, with the outcomes that library.md lists.
+
+mod machines;
+
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::{Arc, Mutex};
+use std::thread;
+use std::time::Duration;
+
+use electrode_replica::{
+    Backup, BackupSource, Client, Durability, Group, Health, Node, RawNode, Reason, TypedDisk,
+};
+use electrode_testkit::by_tier;
+
+use self::machines::{Counter, Disk, Fault, Message, Raw, Trap, Wire};
+use super::backup::eventually;
+use super::{Notices, boxed, elect};
+
+const LEADER_TIMEOUT: Duration = Duration::from_millis(150);
+
+/// What the faulty member is doing.
+#[derive(Copy, Clone, Debug, PartialEq)]
+enum Phase {
+    Write,
+    Read,
+    Donate,
+    Restore,
+    BackUp,
+    Compare,
+    Start,
+    Stop,
+}
+
+#[derive(Copy, Clone, Debug, PartialEq)]
+enum Outcome {
+    /// The call cannot return an error, or would only block its own caller.
+    Skip,
+    Succeeds,
+    /// The request or the start returns an error.
+    Fails,
+    Warns,
+    /// The member warns and is not ready, and the others do its work.
+    Yields,
+    /// The member stops and reports the cause, and the others go on.
+    Stops,
+}
+
+use Outcome::*;
+use Phase::*;
+
+/// The outcomes of a panic, an error and a hang. A slow call always succeeds.
+#[rustfmt::skip]
+const CALLS: &[(&str, &[Phase], [Outcome; 3])] = &[
+    ("disk image",           &[Donate, BackUp], [Yields,   Yields, Yields]),
+    ("Drop",                 &[Stop],           [Warns,    Skip,   Warns]),
+    ("disk Drop",            &[Stop],           [Warns,    Skip,   Warns]),
+    ("request Serialize",    &[Write, Read],    [Fails,    Fails,  Skip]),
+    ("request Deserialize",  &[Write, Read],    [Fails,    Fails,  Yields]),
+    ("request Drop",         &[Write, Read],    [Fails,    Skip,   Yields]),
+    ("response Serialize",   &[Write, Read],    [Fails,    Fails,  Yields]),
+    ("response Deserialize", &[Write, Read],    [Fails,    Fails,  Skip]),
+    ("response Drop",        &[Write, Read],    [Fails,    Skip,   Yields]),
+    ("grows",                &[Write],          [Fails,    Skip,   Yields]),
+    ("read",                 &[Read],           [Fails,    Skip,   Yields]),
+    ("apply",                &[Write],          [Stops,    Skip,   Yields]),
+    ("on_timer",             &[Write],          [Stops,    Skip,   Yields]),
+    ("next_timer_ms",        &[Write],          [Stops,    Skip,   Yields]),
+    ("state_bytes",          &[Write],          [Stops,    Skip,   Yields]),
+    ("Clone",                &[Donate, BackUp], [Yields,   Skip,   Yields]),
+    ("Clone",                &[Compare],        [Warns,    Skip,   Yields]),
+    ("Serialize",            &[Donate, BackUp], [Yields,   Yields, Yields]),
+    ("Serialize",            &[Compare],        [Warns,    Warns,  Warns]),
+    ("clone Drop",           &[Donate, BackUp], [Succeeds, Skip,   Warns]),
+    ("Deserialize",          &[Restore],        [Stops,    Stops,  Yields]),
+    ("Drop",                 &[Restore],        [Stops,    Skip,   Yields]),
+    ("Default",              &[Start],          [Fails,    Skip,   Skip]),
+    ("raw check",            &[Write, Read],    [Fails,    Fails,  Yields]),
+    ("raw has_room_for",     &[Write],          [Fails,    Fails,  Yields]),
+    ("raw ends_ms",          &[Read],           [Succeeds, Skip,   Yields]),
+    ("raw apply",            &[Write],          [Stops,    Stops,  Yields]),
+    ("raw advance",          &[Write],          [Stops,    Skip,   Yields]),
+    ("raw reclaim_ops",      &[Write],          [Stops,    Skip,   Yields]),
+    ("raw image",            &[Donate, BackUp], [Yields,   Skip,   Yields]),
+    ("raw restore",          &[Restore],        [Stops,    Stops,  Yields]),
+    ("disk open",            &[Start],          [Fails,    Fails,  Skip]),
+    ("disk records",         &[Start],          [Fails,    Fails,  Skip]),
+    ("disk read",            &[Read],           [Fails,    Yields, Yields]),
+    ("disk apply",           &[Write],          [Stops,    Stops,  Yields]),
+    ("disk commit",          &[Write, Restore], [Stops,    Stops,  Yields]),
+    ("disk sync",            &[Restore],        [Stops,    Stops,  Yields]),
+    ("disk restore",         &[Restore],        [Stops,    Stops,  Yields]),
+    ("disk snapshot",        &[Donate, BackUp], [Yields,   Yields, Yields]),
+    ("disk state_digest",    &[Compare],        [Warns,    Warns,  Yields]),
+    ("disk scan",            &[Compare],        [Warns,    Warns,  Warns]),
+];
+
+struct Cluster {
+    call: &'static str,
+    phase: Phase,
+    group: Group,
+    nodes: Vec<RawNode>,
+    root: tempfile::TempDir,
+    /// The faulty member and its notices.
+    victim: u8,
+    notices: Notices,
+    wire: Wire,
+    trap: Arc<Trap>,
+    padding: u64,
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        self.trap.is_armed.store(false, SeqCst);
+    }
+}
+
+impl Cluster {
+    fn new(call: &'static str, phase: Phase, fault: Fault, padding: u64) -> Self {
+        let (mut group, (wire, trap)) = (Group::loopback(3).unwrap(), Wire::new(call, fault));
+        group.set_durability(if call.starts_with("disk") && phase != Donate {
+            Durability::Disk
+        } else {
+            Durability::Memory
+        });
+        (group.timeouts.leader_timeout_ms, group.timeouts.heartbeat_interval_ms) =
+            (LEADER_TIMEOUT.as_millis() as u64, 25);
+        (group.timeouts.busy_poll_us, group.log_slots, group.quorum_window) = (0, 64, 64);
+        let (root, victim) =
+            (tempfile::tempdir().unwrap(), if matches!(phase, Restore | BackUp | Start) { 2 } else { 0 });
+        let mut cluster = Self {
+            call,
+            phase,
+            group,
+            nodes: Vec::new(),
+            root,
+            victim,
+            notices: Notices::default(),
+            wire,
+            trap,
+            padding,
+        };
+        (0..3).for_each(|id| cluster.start(id, true).unwrap());
+        eventually(|| cluster.add(0));
+        cluster
+    }
+
+    fn start(&mut self, id: u8, is_first: bool) -> Result<(), String> {
+        let (wire, notices) =
+            if id == self.victim { (self.wire, self.notices.clone()) } else { Default::default() };
+        let padding = self.padding;
+        let builder = match self.call.split(' ').next() {
+            Some("disk") => RawNode::on_disk(self.group.clone(), id, move |dir| {
+                Disk::open(dir, wire, padding).map(TypedDisk::new)
+            }),
+            Some("raw") => boxed(&self.group, id, move || Raw(wire, Counter::new(Wire::default()))),
+            _ if self.phase == Compare => boxed(&self.group, id, move || Counter::<true>::new(wire)),
+            _ => boxed(&self.group, id, move || Counter::<false>::new(wire)),
+        };
+        let builder = builder.data_dir(self.root.path().join(id.to_string())).notices(notices.callback());
+        self.nodes.push(
+            builder
+                .bootstrap(is_first)
+                .replaces_lost(!is_first && self.phase != Donate)
+                .start()
+                .map_err(text)?,
+        );
+        Ok(())
+    }
+
+    /// All machines have the same API.
+    fn node(&self, id: u8) -> Node<Disk> {
+        self.nodes[usize::from(id)].clone().into()
+    }
+
+    fn add(&self, id: u8) -> Result<u64, String> {
+        self.node(id)
+            .write(Message(Wire::default(), 1, false))
+            .wait()
+            .map(|response| response.1)
+            .map_err(text)
+    }
+
+    /// Repeats the phase's action until it has met the fault, because elections and compaction have no fixed timing.
+    fn provoke(&mut self) -> Result<(), String> {
+        eventually(|| {
+            elect(&self.nodes, 0);
+            let result = self.act();
+            if self.trap.has_sprung.load(SeqCst) { Ok(result) } else { Err(result) }
+        })
+    }
+
+    fn act(&mut self) -> Result<(), String> {
+        if matches!(self.phase, Donate | Restore | Start) {
+            self.trap.is_armed.store(false, SeqCst);
+            // The leader compacts its log meanwhile.
+            thread::sleep(LEADER_TIMEOUT);
+            self.nodes.pop();
+            // A replacement causes an election, which would change the donor.
+            if self.phase != Donate {
+                std::fs::remove_dir_all(self.root.path().join("2")).unwrap();
+            }
+        }
+        self.trap.is_armed.store(true, SeqCst);
+        let (client, request) = (Client::<Disk>::connect(&self.group).unwrap(), Message(self.wire, 1, false));
+        match self.phase {
+            Write => client.write(request).wait().map(drop).map_err(text),
+            Read => client.read(request).wait().map(drop).map_err(text),
+            Donate | Restore | Start => {
+                self.start(2, false)?;
+                eventually(|| {
+                    (self.trap.has_sprung.load(SeqCst) || self.nodes[2].status().applied > 0)
+                        .then_some(())
+                        .ok_or("no transfer")
+                });
+                // A clone is dropped after the transfer.
+                thread::sleep(LEADER_TIMEOUT);
+                Ok(())
+            }
+            BackUp => eventually(|| BackupSource::group(&self.group))
+                .save(self.root.path().join("backup"))
+                .map(drop)
+                .map_err(text),
+            Compare => Ok(()),
+            Stop => self.node(0).stop().wait().map_err(text),
+        }
+    }
+
+    fn health(&self) -> Health {
+        self.nodes[usize::from(self.victim)].probes().health(Duration::from_secs(1))
+    }
+}
+
+fn text(error: impl ToString) -> String {
+    error.to_string()
+}
+
+fn check(call: &'static str, phase: Phase, fault: Fault, outcome: Outcome) {
+    let mut cluster = Cluster::new(call, phase, fault, 0);
+    let result = cluster.provoke();
+    // The request may wait for an election, but only its own fault rejects it.
+    let is_late =
+        result.as_ref().is_err_and(|error| error.starts_with("outcome unknown") || error.contains("in time"));
+    assert!(
+        is_late || result.is_err() == (outcome == Fails || (phase, fault) == (Stop, Fault::Hang)),
+        "{result:?}"
+    );
+    if outcome == Yields {
+        eventually(|| {
+            Some(cluster.health())
+                .filter(|health| matches!(health, Health::Hung | Health::Failing | Health::Unresponsive))
+                .ok_or("it is ready")
+        });
+    }
+    if matches!(outcome, Warns | Yields | Stops) && fault == Fault::Hang {
+        let signs = ["hangs", "has been blocked", "no progress", "held up"];
+        eventually(|| signs.iter().find(|sign| cluster.notices.contain(sign)).ok_or("no notice"));
+    } else if matches!(outcome, Warns | Yields | Stops) {
+        cluster.notices.expect("trapped");
+    }
+    match outcome {
+        Stops => cluster.notices.expect("this node has stopped"),
+        Fails => cluster.trap.is_armed.store(false, SeqCst),
+        _ => {}
+    }
+    let count = eventually(|| cluster.add(1));
+    // Every member that is left catches up, and the faulty one does once its fault has ended.
+    for id in [1, 2 - cluster.victim, cluster.victim] {
+        if id == cluster.victim && (outcome == Stops || phase == Stop || (phase, outcome) == (Start, Fails)) {
+            break;
+        }
+        cluster.trap.is_armed.fetch_and(id != cluster.victim, SeqCst);
+        let read = || {
+            cluster.node(id).read_local(Message(Wire::default(), 0, false)).wait().map(|response| response.1)
+        };
+        eventually(|| match read() {
+            Ok(found) if found >= count => Ok(()),
+            other => Err((id, other)),
+        });
+    }
+}
+
+#[test]
+fn every_call_has_its_outcome() {
+    let faults = [Fault::Panic, Fault::Error, Fault::Hang, Fault::Slow(LEADER_TIMEOUT * 3 / 2)];
+    let cases = CALLS.iter().flat_map(|(call, phases, outcomes)| {
+        let cases = faults
+            .into_iter()
+            .zip(outcomes.iter().copied().chain([Succeeds]))
+            .filter(|(_, outcome)| *outcome != Skip);
+        cases
+            .flat_map(move |(fault, outcome)| phases.iter().map(move |phase| (*call, *phase, fault, outcome)))
+    });
+    let (cases, failed) = (Mutex::new(cases), Mutex::new(Vec::new()));
+    let next = || cases.lock().unwrap().next();
+    // The cases mostly sleep.
+    thread::scope(|scope| {
+        for _ in 0..by_tier(16, 8) {
+            scope.spawn(|| {
+                while let Some(case @ (call, phase, fault, outcome)) = next() {
+                    let run = thread::Builder::new()
+                        .name(format!("{case:?}"))
+                        .spawn(move || check(call, phase, fault, outcome));
+                    if run.unwrap().join().is_err() {
+                        failed.lock().unwrap().push(case);
+                    }
+                }
+            });
+        }
+    });
+    assert_eq!(*failed.lock().unwrap(), []);
+}
+
+#[test]
+fn a_query_that_fails_everywhere_returns_its_error_and_stops_nobody() {
+    let mut cluster = Cluster::new("disk read everywhere", Read, Fault::Error, 0);
+    assert_eq!(cluster.provoke(), Err(text(Reason::ReadFailed("trapped".into()))));
+    let local = cluster.node(1).read_local(Message(cluster.wire, 0, false)).wait();
+    assert_eq!(local.err(), Some(Reason::ReadFailed("trapped".into())));
+    (0..3).for_each(|id| _ = eventually(|| cluster.add(id)));
+}
+
+#[test]
+fn a_blocked_event_loop_still_times_out_calls_and_stops() {
+    let mut cluster = Cluster::new("request Deserialize", Read, Fault::Hang, 0);
+    let _ = cluster.provoke();
+    let (node, request) = (cluster.node(0), || Message(Wire::default(), 1, false));
+    let (write, read) =
+        pollster::block_on(futures_util::future::join(node.write(request()), node.read_local(request())));
+    assert!(write.is_err_and(|error| text(error).starts_with("not applied")));
+    assert!(matches!(read, Err(Reason::TimedOut { .. })));
+    assert!(text(node.stop().wait().unwrap_err()).contains("hangs"));
+    cluster.trap.is_armed.store(false, SeqCst);
+    eventually(|| std::net::UdpSocket::bind(cluster.group.replicas[0]));
+}
+
+#[test]
+fn a_restore_may_pause_for_longer_than_a_donor_keeps_an_idle_snapshot() {
+    let mut cluster = Cluster::new("disk restore", Restore, Fault::Slow(Duration::from_secs(13)), 30 << 20);
+    cluster.provoke().unwrap();
+    cluster.add(0).unwrap();
+    cluster.notices.expect("has caught up");
+    assert!(cluster.notices.contain("held up") && !cluster.notices.contain("starts again"));
+}
+
+#[test]
+fn a_stop_waits_for_the_encoder_of_a_backup() {
+    let cluster = Cluster::new("disk image", BackUp, Fault::Slow(Duration::from_secs(1)), 30 << 20);
+    cluster.trap.is_armed.store(true, SeqCst);
+    let source = eventually(|| BackupSource::member(&cluster.group, 2));
+    thread::spawn(|| source.write_to(std::io::sink()));
+    eventually(|| cluster.trap.has_sprung.load(SeqCst).then_some(()).ok_or("no backup"));
+    cluster.node(2).stop().wait().unwrap();
+    assert_eq!(cluster.trap.holds.load(SeqCst), 0);
+}
+
+#[test]
+fn a_backup_warns_while_a_machine_on_disk_has_diverged() {
+    let cluster = Cluster::new("disk contents", BackUp, Fault::Error, 0);
+    cluster.trap.is_armed.store(true, SeqCst);
+    eventually(|| {
+        elect(&cluster.nodes, 0);
+        let source = cluster.nodes[2].admin().backup().map_err(text)?;
+        (source.warnings().concat().contains("[2] have diverged") && source.id() != 2)
+            .then_some(())
+            .ok_or(text("no warning"))
+    });
+    cluster.notices.expect("their states differ");
+    cluster.notices.expect("may hold the wrong state");
+    cluster.trap.is_armed.store(false, SeqCst);
+    eventually(|| cluster.add(0));
+    cluster.notices.expect("agrees with its group again");
+}
+
+#[test]
+fn offline_backups_return_panics_as_errors() {
+    let (mut group, root) = (Group::loopback(1).unwrap(), tempfile::tempdir().unwrap());
+    group.set_durability(Durability::Disk);
+    let (dir, file) = (root.path().join("0"), root.path().join("backup"));
+    let node =
+        Node::<Counter<false>>::builder(group.clone(), 0).data_dir(&dir).bootstrap(true).start().unwrap();
+    node.write(Message(Wire::default(), 1, false)).wait().unwrap();
+    node.stop().wait().unwrap();
+    for call in ["apply", "Clone", "Serialize", "Deserialize"] {
+        let (wire, trap) = Wire::new(call, Fault::Panic);
+        trap.is_armed.store(true, SeqCst);
+        let machine = || Counter::<false>::new(wire);
+        let saved =
+            BackupSource::data_dir(&group, 0, &dir, None, machine()).and_then(|source| source.save(&file));
+        let error = text(saved.and_then(|_| Backup::open(&file)?.load(machine())).err().unwrap());
+        assert!(error.contains("panicked: trapped"), "{call}: {error}");
+    }
+}
