@@ -118,7 +118,7 @@ impl Database {
         let result = run_statements(connection, request);
         self.is_restricted.store(false, Relaxed);
         result.or_else(|error| {
-            if is_local(&error) {
+            if is_local(&error, !connection.is_readonly(MAIN_DB)?) {
                 Err(error)
             } else {
                 Ok(Response::Failed { error: format!("{:.500}", error.to_string()) })
@@ -266,15 +266,13 @@ fn is_denied(context: &AuthContext<'_>, writes: bool) -> bool {
 }
 
 /// Whether other members may have succeeded.
-fn is_local(error: &MachineError) -> bool {
+fn is_local(error: &MachineError, may_write: bool) -> bool {
     use ErrorCode::*;
     let code = error.downcast_ref().and_then(rusqlite::Error::sqlite_error_code);
     matches!(
         code,
-        Some(
-            DiskFull | SystemIoFailure | OutOfMemory | DatabaseCorrupt | DatabaseBusy | CannotOpen | ReadOnly
-        )
-    )
+        Some(DiskFull | SystemIoFailure | OutOfMemory | DatabaseCorrupt | DatabaseBusy | CannotOpen)
+    ) || may_write && code == Some(ReadOnly)
 }
 
 fn run_statements(connection: &Connection, request: &Statements) -> Result<Response, MachineError> {

@@ -70,7 +70,7 @@ use crate::machine::{At, Changes, Ground, Halt, Image, RestoreError, StateMachin
 /// **Never change what an existing command does to the state**, not even to a new field: members would apply it differently. Add a
 /// command instead, or one that switches the new behaviour on.
 ///
-/// When the layout of the state or of commands changes, raise [`Self::VERSION`] and read the old layout in
+/// When the layout of the state or of commands changes incompatibly, raise [`Self::VERSION`] and read the old layout in
 /// [`Self::upgrade`] and [`Self::upgrade_command`].
 #[doc(alias = "FSM")]
 pub trait App: Clone + Default + Serialize + DeserializeOwned + Send + Sync + 'static {

@@ -13,7 +13,7 @@ use crate::machine::RestoreError;
 /// How deep a request may be nested: reading one takes a piece of the stack for each level.
 const DEPTH_MAX: usize = 128;
 
-/// Decodes a value that [`pack`] encoded.
+/// Decodes a value that [`pack`] encoded, and reads no further.
 ///
 /// # Errors
 ///

@@ -35,7 +35,7 @@ pub enum CopyError {
     )]
     Silent(usize),
     /// Its state machine fails or hangs.
-    #[error("replica {0} cannot encode a snapshot: check its log")]
+    #[error("replica {0} cannot encode a snapshot: check its log. It tries again 10 s after a failure")]
     NotWritten(usize),
     /// The socket, or the file.
     #[error(transparent)]

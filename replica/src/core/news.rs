@@ -209,7 +209,7 @@ pub enum News {
     /// The digests of the whole state differ.
     #[error(
         "this replica diverged from its leader, replica {leader}: their states differ after op {op}. `apply` is not \
-         deterministic, or behaves differently in their application versions. Replace the members whose state is wrong"
+         deterministic, their application versions behave differently, or files were changed. If this persists, replace the members whose state is wrong"
     )]
     StateDiffers {
         /// The leader.

@@ -68,8 +68,9 @@ pub(super) struct Watchdog {
     calls: Arc<Mutex<Calls>>,
     notices: Option<Box<Operator>>,
     polls: Arc<AtomicU64>,
-    /// The last count of polls, and when it was first seen.
+    /// The last count of polls, and when it was read.
     seen: (u64, Instant),
+    blocked: Duration,
     has_warned: bool,
 }
 
@@ -77,7 +78,17 @@ impl Watchdog {
     pub fn new(replica: u8, local: &Local, timers: Arc<Timers>, notices: Option<Box<Operator>>) -> Self {
         let (queue, polls) = (Arc::clone(&local.consumer.queue), Arc::clone(&local.polls));
         let calls = local.calls.clone().expect("a node has sessions");
-        Self { replica, timers, queue, calls, notices, polls, seen: (0, Instant::now()), has_warned: false }
+        Self {
+            replica,
+            timers,
+            queue,
+            calls,
+            notices,
+            polls,
+            seen: (0, Instant::now()),
+            blocked: Duration::ZERO,
+            has_warned: false,
+        }
     }
 
     /// Returns whether to stop without the event loop.
@@ -101,9 +112,12 @@ impl Watchdog {
         };
         let fired: Vec<_> = lock(&self.timers.reads).extract_if(.., is_over).collect();
         drop(fired);
-        if polls != self.seen.0 {
-            (self.seen, self.has_warned) = ((polls, now), false);
-        } else if now - self.seen.1 >= BLOCKED_AFTER {
+        let (earlier_polls, read_at) = std::mem::replace(&mut self.seen, (polls, now));
+        // A pause of the whole process does not count.
+        self.blocked += (now - read_at).min(BLOCKED_AFTER);
+        if polls != earlier_polls {
+            (self.blocked, self.has_warned) = (Duration::ZERO, false);
+        } else if self.blocked >= BLOCKED_AFTER {
             let (mut calls, mut answered) = (lock(&self.calls), Vec::new());
             calls.expire(self.queue.steal(), now);
             calls.swap_answered(&mut answered);
@@ -111,7 +125,7 @@ impl Watchdog {
             self.queue.notify();
             hand_out(&mut answered);
         }
-        now - self.seen.1
+        self.blocked
     }
 
     pub fn warn(&mut self, text: &str) {

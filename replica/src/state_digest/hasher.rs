@@ -112,7 +112,12 @@ impl Value<'_, '_> {
         Ok(())
     }
 
-    fn field<T: Serialize + ?Sized>(&mut self, name: &str, value: &T) -> Result<(), Error> {
+    fn unnamed_field<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
+        self.position += 1;
+        self.field(self.position.to_le_bytes(), value)
+    }
+
+    fn field<T: Serialize + ?Sized>(&mut self, name: impl AsRef<[u8]>, value: &T) -> Result<(), Error> {
         if let hash @ 1.. = self.hasher.hash(value, self.is_converted)? {
             self.sum = self.sum.wrapping_add(pair(bytes(name), hash));
         }
@@ -244,8 +249,8 @@ macro_rules! compounds {
 
 compounds! {
     SerializeSeq::serialize_element() => element;
-    SerializeTuple::serialize_element() => element;
-    SerializeTupleStruct::serialize_field() => element;
+    SerializeTuple::serialize_element() => unnamed_field;
+    SerializeTupleStruct::serialize_field() => unnamed_field;
     SerializeTupleVariant::serialize_field() => element;
     SerializeStruct::serialize_field(name) => field;
     SerializeStructVariant::serialize_field(name) => field;
@@ -328,6 +333,7 @@ mod tests {
         assert_ne!(digest(VecDeque::from([1, 2])), digest(VecDeque::from([2, 1])));
         assert_ne!(digest(HashMap::from([(1, 2), (3, 4)])), digest(HashMap::from([(1, 4), (3, 2)])));
         assert_ne!(digest(vec![0]), digest(vec![0, 0]));
+        assert_ne!(digest((0, 1)), digest((1, 0)));
         assert_ne!(digest(Some(0)), digest(None::<u8>));
         assert_ne!(digest(Ok::<u8, u8>(1)), digest(Err::<u8, u8>(1)));
     }
@@ -337,9 +343,10 @@ mod tests {
         #[derive(Serialize)]
         struct Grown {
             note: &'static str,
+            counts: [u64; 2],
             items: Vec<u8>,
         }
-        let digests = ["", "a"].map(|note| digest(Grown { note, items: vec![1] }));
+        let digests = ["", "a"].map(|note| digest(Grown { note, counts: [0; 2], items: vec![1] }));
         assert_eq!(digests.map(|new| new == digest(Listed { items: vec![1] })), [true, false]);
     }
 }

@@ -25,13 +25,13 @@ fn sole_node(requests_max: usize) -> (Group, Node<Visits>) {
 fn a_read_passes_writes_that_are_not_polled() {
     let (group, node) = sole_node(16);
     let client = Client::<Visits>::connect(&group).unwrap();
-    let writes = (0..1100).flat_map(|_| [node.write("a".into()), client.write("a".into())]);
+    let writes = (0..1500).flat_map(|_| [node.write("a".into()), client.write("a".into())]);
     let mut writes: FuturesUnordered<_> = writes.collect();
     while let Some(count) = pollster::block_on(writes.next()) {
         let seen = [node.read("a".into()), client.read("a".into())].map(|read| read.wait().unwrap());
         assert!(seen[0].min(seen[1]) >= count.unwrap());
     }
-    assert_eq!(node.read("a".into()).wait(), Ok(2200));
+    assert_eq!(node.read("a".into()).wait(), Ok(3000));
 }
 
 #[test]

@@ -212,7 +212,7 @@ impl Cluster {
 
     fn wait_for_alarm(&self, is_raised: bool) {
         let has_alarm =
-            |node: &RawNode| node.probes().metrics(PATIENCE).unwrap().contains("electrode_diverged 1\n");
+            |node: &RawNode| node.probes().metrics(PATIENCE).unwrap().contains("electrode_diverged 1.0");
         eventually(|| (self.nodes.iter().any(has_alarm) == is_raised).then_some(()).ok_or(is_raised));
     }
 

@@ -292,7 +292,7 @@ fn every_call_has_its_outcome() {
     });
     let (cases, failed) = (Mutex::new(cases), Mutex::new(Vec::new()));
     let next = || cases.lock().unwrap().next();
-    // The cases mostly sleep.
+    // The cases mostly sleep, so many run at a time.
     thread::scope(|scope| {
         for _ in 0..by_tier(16, 8) {
             scope.spawn(|| {
